@@ -10,7 +10,8 @@ import (
 	"time"
 
 	h "github.com/quipudb/quipu/bench/internal/harness"
-	"github.com/quipudb/quipu/client"
+	"github.com/quipudb/quipu/clients/go/client"
+	"github.com/quipudb/quipu/clients/go/quipu"
 )
 
 const eventClients, eventBatch = 8, 1000
@@ -68,7 +69,7 @@ type eventLoad struct {
 	retries atomic.Int64
 
 	mu      sync.Mutex
-	samples []client.Event // one from each batch
+	samples []quipu.Event // one from each batch
 }
 
 func (l *eventLoad) connect(n *h.Node) *client.Client {
@@ -102,10 +103,10 @@ func (l *eventLoad) send(n *h.Node, events int) {
 }
 
 func (l *eventLoad) sendBatch(c *client.Client, size int) {
-	names, batch := make([]int, size), make([]client.Event, size)
+	names, batch := make([]int, size), make([]quipu.Event, size)
 	for i := range batch {
 		names[i] = l.tenant.Random()
-		batch[i] = client.Event{ID: h.UUIDv4(), Name: "events", Labels: map[string]string{"k": strconv.Itoa(names[i])}}
+		batch[i] = quipu.Event{ID: h.UUIDv4(), Name: "events", Labels: map[string]string{"k": strconv.Itoa(names[i])}}
 	}
 	for i, r := range h.Must(c.SendEvents(context.Background(), batch...)) {
 		if !r.Counted() {
@@ -124,7 +125,7 @@ func (l *eventLoad) resendSamples(n *h.Node) {
 	defer c.CloseIdle()
 	for batch := range slices.Chunk(l.samples, eventBatch) {
 		for i, r := range h.Must(c.SendEvents(context.Background(), batch...)) {
-			if r.Status != client.EventDuplicate {
+			if r.Status != quipu.EventDuplicate {
 				h.Fatalf("resent event %s: got %+v, want a duplicate", batch[i].ID, r)
 			}
 		}

@@ -13,9 +13,9 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/quipudb/quipu"
 	h "github.com/quipudb/quipu/bench/internal/harness"
-	"github.com/quipudb/quipu/client"
+	"github.com/quipudb/quipu/clients/go/client"
+	"github.com/quipudb/quipu/clients/go/quipu"
 )
 
 // eventCost measures the servers' CPU time and disk space per event. Each case restarts its servers first, because a
@@ -41,7 +41,7 @@ func eventCost(b *h.Build) {
 const costClients = 2
 
 // costLoad holds the events to send before and after a restart.
-type costLoad struct{ before, after []client.Event }
+type costLoad struct{ before, after []quipu.Event }
 
 func randomCustomers(rng *rand.Rand) []string {
 	customers := make([]string, h.Size(100_000))
@@ -65,9 +65,9 @@ func monthOfCalls() costLoad {
 	labels := []map[string]string{{"model": "a"}, {"model": "b"}, {"model": "b"}}
 	first := time.Now().UTC().AddDate(0, 0, -billedDays-2)
 	interval := billedDays * 24 * time.Hour / time.Duration(len(callers))
-	var events []client.Event
+	var events []quipu.Event
 	for i, caller := range callers {
-		e := client.Event{
+		e := quipu.Event{
 			ID: h.UUIDv4(), Subject: caller, Labels: labels[rng.IntN(len(labels))],
 			Time: first.Add(time.Duration(i) * interval), Value: new(quipu.Int(int64(i % 1000))),
 		}
@@ -82,10 +82,10 @@ func monthOfCalls() costLoad {
 func busyHour() costLoad {
 	rng := rand.New(rand.NewPCG(1, 1))
 	customers, now, one := randomCustomers(rng), time.Now(), quipu.Int(1)
-	events := make([]client.Event, h.Size(2_000_000))
+	events := make([]quipu.Event, h.Size(2_000_000))
 	for i := range events {
 		subject := customers[rng.IntN(len(customers))]
-		events[i] = client.Event{ID: h.UUIDv4(), Name: "calls", Subject: subject, Time: now, Value: &one}
+		events[i] = quipu.Event{ID: h.UUIDv4(), Name: "calls", Subject: subject, Time: now, Value: &one}
 	}
 	return costLoad{events[:len(events)/2], events[len(events)/2:]}
 }
@@ -95,12 +95,12 @@ func (l costLoad) size() float64 { return float64(len(l.before) + len(l.after)) 
 // verify compares the events with a server's sums. read returns the sums of one name, by subject.
 func (l costLoad) verify(read func(name string) map[string]int64) {
 	sums := make(map[string]map[string]int64)
-	for _, events := range [][]client.Event{l.before, l.after} {
+	for _, events := range [][]quipu.Event{l.before, l.after} {
 		for _, e := range events {
 			if sums[e.Name] == nil {
 				sums[e.Name] = make(map[string]int64)
 			}
-			sums[e.Name][e.Subject] += e.Value.Whole
+			sums[e.Name][e.Subject] += e.Value.Floor()
 		}
 	}
 	for name, want := range sums {

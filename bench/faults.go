@@ -17,7 +17,7 @@ import (
 	"github.com/redis/go-redis/v9"
 
 	h "github.com/quipudb/quipu/bench/internal/harness"
-	"github.com/quipudb/quipu/client"
+	"github.com/quipudb/quipu/clients/go/client"
 )
 
 // stalls measures how long clients of three nodes wait when a node is killed or hangs. No request may fail.

@@ -13,7 +13,7 @@ import (
 	"time"
 
 	h "github.com/quipudb/quipu/bench/internal/harness"
-	"github.com/quipudb/quipu/client"
+	"github.com/quipudb/quipu/clients/go/quipu"
 )
 
 // The primary key deduplicates events, and the second index serves the report of one customer.
@@ -57,7 +57,7 @@ func (l costLoad) measurePostgres() h.Metrics {
 }
 
 // insertScripts returns the SQL of each client, with one statement per batch. The events must not need quoting.
-func insertScripts(events []client.Event) []string {
+func insertScripts(events []quipu.Event) []string {
 	statements := make([][]string, costClients)
 	for i, batch := range slices.Collect(slices.Chunk(events, eventBatch)) {
 		var columns [6][]string

@@ -11,9 +11,9 @@ import (
 
 	"go.opentelemetry.io/collector/pdata/pmetric"
 
-	"github.com/quipudb/quipu"
 	h "github.com/quipudb/quipu/bench/internal/harness"
-	"github.com/quipudb/quipu/client"
+	"github.com/quipudb/quipu/clients/go/client"
+	"github.com/quipudb/quipu/clients/go/quipu"
 )
 
 var keepFlag = flag.String("keep", "", "new `directory` for a copy of the data of the scenario services; serve it with --node n1")
@@ -136,7 +136,7 @@ func (t *seededTenant) totalsSince(from time.Time, suffix string) map[string]qui
 			continue
 		}
 		for service, n := range requests {
-			totals[service], _ = totals[service].Add(h.Must(quipu.DecimalFromFloat(float64(n) * perRequest)))
+			totals[service], _ = totals[service].Add(h.Must(quipu.RoundFloat(float64(n) * perRequest)))
 		}
 	}
 	return totals

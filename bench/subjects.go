@@ -11,7 +11,8 @@ import (
 	"time"
 
 	h "github.com/quipudb/quipu/bench/internal/harness"
-	"github.com/quipudb/quipu/client"
+	"github.com/quipudb/quipu/clients/go/client"
+	"github.com/quipudb/quipu/clients/go/quipu"
 )
 
 const billedDays = 31
@@ -45,8 +46,8 @@ func tenantClient(t h.Target, tenant string) *client.Client {
 }
 
 // sendBatches sends events from several goroutines. Each event must be counted.
-func sendBatches(c *client.Client, goroutines int, batches iter.Seq[[]client.Event]) {
-	queue := make(chan []client.Event)
+func sendBatches(c *client.Client, goroutines int, batches iter.Seq[[]quipu.Event]) {
+	queue := make(chan []quipu.Event)
 	var senders sync.WaitGroup
 	for range goroutines {
 		senders.Go(func() {
@@ -67,13 +68,13 @@ func sendBatches(c *client.Client, goroutines int, batches iter.Seq[[]client.Eve
 }
 
 func (m *billedMonth) send(t h.Target, events int) {
-	var batch, ofFirst []client.Event
+	var batch, ofFirst []quipu.Event
 	interval := billedDays * 24 * time.Hour / time.Duration(events)
-	sendBatches(tenantClient(t, "all"), eventClients, func(yield func([]client.Event) bool) {
+	sendBatches(tenantClient(t, "all"), eventClients, func(yield func([]quipu.Event) bool) {
 		for i := range events {
 			subject := rand.IntN(len(m.counts))
 			m.counts[subject]++
-			e := client.Event{ID: h.UUIDv7(), Name: "calls", Subject: subjectName(subject), Time: m.from.Add(interval * time.Duration(i))}
+			e := quipu.Event{ID: h.UUIDv7(), Name: "calls", Subject: subjectName(subject), Time: m.from.Add(interval * time.Duration(i))}
 			if subject == 0 {
 				ofFirst = append(ofFirst, e)
 			}

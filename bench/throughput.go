@@ -17,7 +17,7 @@ import (
 	"time"
 
 	h "github.com/quipudb/quipu/bench/internal/harness"
-	"github.com/quipudb/quipu/client"
+	"github.com/quipudb/quipu/clients/go/client"
 	"github.com/quipudb/quipu/internal/tool/loadgen"
 )
 

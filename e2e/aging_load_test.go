@@ -13,8 +13,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/quipudb/quipu"
-	quipuclient "github.com/quipudb/quipu/client"
+	quipuclient "github.com/quipudb/quipu/clients/go/client"
+	"github.com/quipudb/quipu/clients/go/quipu"
+	"github.com/quipudb/quipu/internal/store"
 )
 
 // The volume of one simulated day. Except for the permanent counters, each day uses new names, subjects and senders.
@@ -115,33 +116,33 @@ func (w *agingWorkload) write() {
 }
 
 // expiresAfter returns options with a request ID, and a TTL that ends at midnight before the given number of days.
-func expiresAfter(c *quipuclient.Client, days int) *quipu.Options {
+func expiresAfter(c *quipuclient.Client, days int) *store.Options {
 	ttl := time.Duration(days)*day - day/2
-	return &quipu.Options{ID: c.NewID(), Expiry: quipu.Expiry{Mode: quipu.ExpirySet, Ms: ttl.Milliseconds()}}
+	return &store.Options{ID: c.NewID(), Expiry: store.Expiry{Mode: store.ExpirySet, Ms: ttl.Milliseconds()}}
 }
 
 // writeCounters sends one batch twice. It has permanent counters, expiring counters, and an expiring set and hash.
 func (w *agingWorkload) writeCounters() {
 	c := w.clients["counters"]
 	set, hash := fmt.Sprint("visitors/", w.day), fmt.Sprint("pages/", w.day)
-	var ops []quipu.Op
-	add := func(op quipu.Op) {
+	var ops []store.Op
+	add := func(op store.Op) {
 		if op.Options == nil {
-			op.Options = &quipu.Options{ID: c.NewID()}
+			op.Options = &store.Options{ID: c.NewID()}
 		}
 		ops = append(ops, op)
 	}
 	for i := range dailyAdds {
-		add(quipu.Op{Kind: quipu.KindAdd, Name: fmt.Sprint("total/", i%100), Value: quipu.Int(1)})
+		add(store.Op{Kind: store.KindAdd, Name: fmt.Sprint("total/", i%100), Value: quipu.Int(1)})
 	}
 	for i := range dailySessions {
 		name := fmt.Sprintf("session/%d/%d", i, w.day)
-		add(quipu.Op{Kind: quipu.KindAdd, Name: name, Value: quipu.Int(1), Options: expiresAfter(c, 1+i%longestTTL)})
-		add(quipu.Op{Kind: quipu.KindAddItem, Name: set, Member: name})
-		add(quipu.Op{Kind: quipu.KindAddField, Name: hash, Member: name, Value: quipu.Int(1)})
+		add(store.Op{Kind: store.KindAdd, Name: name, Value: quipu.Int(1), Options: expiresAfter(c, 1+i%longestTTL)})
+		add(store.Op{Kind: store.KindAddItem, Name: set, Member: name})
+		add(store.Op{Kind: store.KindAddField, Name: hash, Member: name, Value: quipu.Int(1)})
 	}
 	for _, name := range []string{set, hash} {
-		add(quipu.Op{Kind: quipu.KindExpire, Name: name, Options: expiresAfter(c, longestTTL)})
+		add(store.Op{Kind: store.KindExpire, Name: name, Options: expiresAfter(c, longestTTL)})
 	}
 	for range 2 {
 		results, err := c.Batch(w.t.Context(), ops)
@@ -156,10 +157,10 @@ func agingSubject(day, i int) string { return fmt.Sprintf("user-%d-%d", day, i%d
 
 // writeEvents sends the day's events, and resends some from a month ago. Half of them add 1, and half add an item.
 func (w *agingWorkload) writeEvents() {
-	send := func(day, n int) []quipuclient.EventResult {
-		events := make([]quipuclient.Event, n)
+	send := func(day, n int) []quipu.EventResult {
+		events := make([]quipu.Event, n)
 		for i := range events {
-			e := quipuclient.Event{ID: fmt.Sprint(i, "/", day), Time: w.noon(day).Add(-time.Duration(i%12) * time.Hour), Name: "calls"}
+			e := quipu.Event{ID: fmt.Sprint(i, "/", day), Time: w.noon(day).Add(-time.Duration(i%12) * time.Hour), Name: "calls"}
 			e.Subject, e.Labels = agingSubject(day, i/2), map[string]string{"plan": fmt.Sprint(i % 3)}
 			if i%2 == 1 {
 				e.Name, e.Item = "models", fmt.Sprint(i/2%10)
@@ -174,7 +175,7 @@ func (w *agingWorkload) writeEvents() {
 		w.expect("counted "+result.Reason, result.Counted(), true)
 	}
 	for _, result := range send(max(w.day-30, 0), 100) {
-		w.expect("status of an old event", result.Status, quipuclient.EventDuplicate)
+		w.expect("status of an old event", result.Status, quipu.EventDuplicate)
 	}
 }
 
@@ -183,7 +184,7 @@ func (w *agingWorkload) useQuotas() {
 	c, ctx := w.clients["quotas"], w.t.Context()
 	for i := range dailyQuotas {
 		name := agingSubject(w.day, i)
-		quotas := []quipuclient.Quota{{Name: name, Step: "month", Limit: quipu.Int(100)}, sharedQuota}
+		quotas := []quipu.Quota{{Name: name, Step: "month", Limit: quipu.Int(100)}, sharedQuota}
 		_, err := c.Consume(ctx, c.NewID(), quipu.Int(1), quotas...)
 		w.must(err)
 		for _, id := range []string{name, name + "-abandoned"} {
@@ -195,7 +196,7 @@ func (w *agingWorkload) useQuotas() {
 	}
 }
 
-var sharedQuota = quipuclient.Quota{Name: "shared", Step: "month", Limit: quipu.Int(1e6)}
+var sharedQuota = quipu.Quota{Name: "shared", Step: "month", Limit: quipu.Int(1e6)}
 
 // liveNode returns a node that is ready. A killed node may still count as running.
 func (w *agingWorkload) liveNode() (live *server) {
@@ -261,7 +262,7 @@ func (w *agingWorkload) administer() {
 
 	trial, err := c.WithTenant(fmt.Sprint("trial-", w.day))
 	w.must(err)
-	_, err = trial.SendEvents(ctx, quipuclient.Event{Name: "calls", Subject: "visitor"})
+	_, err = trial.SendEvents(ctx, quipu.Event{Name: "calls", Subject: "visitor"})
 	w.must(err)
 	w.must(trial.DeleteTenant(ctx, c.NewID()))
 }

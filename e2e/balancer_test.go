@@ -18,14 +18,14 @@ import (
 	"github.com/redis/go-redis/v9"
 	"golang.org/x/sync/errgroup"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/internal/store"
 )
 
 // openLoopLoad sends HTTP requests at a fixed rate, regardless of their latency.
 type openLoopLoad struct {
 	client     *http.Client
 	url        string
-	ids        *quipu.IDSource
+	ids        *store.IDSource
 	sent       atomic.Int64 // adds only
 	maxLatency atomic.Int64 // nanoseconds
 
@@ -100,7 +100,7 @@ func TestLoadBalancerFailover(t *testing.T) {
 			l.add(0) // waits until the cluster accepts writes
 			l.waitForVoters(3)
 
-			load := &openLoopLoad{url: "http://" + l.status().HTTP, ids: quipu.NewIDSource(nil), failures: map[string]int{},
+			load := &openLoopLoad{url: "http://" + l.status().HTTP, ids: store.NewIDSource(nil), failures: map[string]int{},
 				client: &http.Client{Timeout: time.Minute, Transport: &http.Transport{MaxIdleConnsPerHost: 1000}}}
 			ctx, stop := context.WithCancel(t.Context())
 			done := make(chan struct{})

@@ -9,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/network/faultproxy"
 	"github.com/quipudb/quipu/internal/tablestore/cassandra"
 	"github.com/quipudb/quipu/internal/tablestore/cassandra/cassandratest"

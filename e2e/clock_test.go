@@ -13,7 +13,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/internal/store"
 	"github.com/quipudb/quipu/internal/testutil/poll"
 )
 
@@ -69,7 +69,7 @@ func (s *server) expectExpiry() {
 	poll.Until(s.t, "a counter to expire", func() bool { return s.get("brief") == 0 })
 }
 
-func newUUID() string { return quipu.NewIDSource(time.Now).Next().String() }
+func newUUID() string { return store.NewIDSource(time.Now).Next().String() }
 
 // TestClockAheadAtStartup runs a node once with its clock 48 hours ahead, and then repairs log time,
 // both on that node and on a node restored from its backup.

@@ -20,7 +20,7 @@ import (
 	"github.com/chromedp/chromedp/kb"
 	"github.com/redis/go-redis/v9"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 )
 
 // TestDashboard uses the dashboard in Chromium. The subtests run in parallel, because they mostly wait for refreshes.

@@ -11,7 +11,8 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
+	"github.com/quipudb/quipu/internal/store"
 )
 
 // TestLeaderFailover checks that clients of the followers see no errors when the leader crashes, hangs
@@ -92,14 +93,14 @@ func TestMinorityPartition(t *testing.T) {
 		})
 
 		// The isolated node rejects writes and linearizable reads.
-		ids := quipu.NewIDSource(nil)
-		pendingWrites := map[string]quipu.Op{} // writes sent to the isolated node, by request ID
+		ids := store.NewIDSource(nil)
+		pendingWrites := map[string]store.Op{} // writes sent to the isolated node, by request ID
 		for _, protocol := range []string{"http", "resp"} {
 			client := isolatedNode.newRawClient(protocol)
 			defer client.close()
-			for _, op := range []quipu.Op{addOp("hits", 1), getOp("hits")} {
+			for _, op := range []store.Op{addOp("hits", 1), getOp("hits")} {
 				id := ""
-				if op.Kind == quipu.KindAdd {
+				if op.Kind == store.KindAdd {
 					id = ids.Next().String()
 					pendingWrites[id] = op
 				}

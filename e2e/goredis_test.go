@@ -12,7 +12,7 @@ import (
 
 	"github.com/redis/go-redis/v9"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/internal/store"
 	"github.com/quipudb/quipu/internal/testutil/poll"
 )
 
@@ -219,7 +219,7 @@ func testGoRedisExpiry(t *testing.T, _ *server, c *redis.Client) {
 
 func testGoRedisRequestIDs(t *testing.T, _ *server, c *redis.Client) {
 	ctx := t.Context()
-	id := quipu.NewIDSource(nil).Next().String()
+	id := store.NewIDSource(nil).Next().String()
 	for range 3 {
 		if v, err := c.Do(ctx, "QUIPU.ONCE", id, "INCRBY", "a", 5).Int64(); err != nil || v != 5 {
 			t.Fatalf("QUIPU.ONCE: got %d, %v, want 5", v, err)

@@ -25,7 +25,7 @@ import (
 	"go.yaml.in/yaml/v3"
 	"golang.org/x/sys/unix"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/internal/store"
 	"github.com/quipudb/quipu/internal/testutil/testcert"
 )
 
@@ -276,7 +276,7 @@ func (r *release) probe(n *server, p probe) error {
 func (r *release) addOnEachPod() {
 	for _, n := range r.running() {
 		waitFor(r.t, "the readiness probe of "+n.name, func() error { return r.probe(n, r.container().Readiness) })
-		n.addEventually("hits", quipu.NewIDSource(time.Now).Next().String())
+		n.addEventually("hits", store.NewIDSource(time.Now).Next().String())
 	}
 }
 

@@ -10,7 +10,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/network/faultproxy"
 	"github.com/quipudb/quipu/internal/testutil/history"
 )
@@ -70,7 +70,7 @@ func TestLinearizableAcrossKills(t *testing.T) {
 					t.Fatal(err)
 				}
 				call.Return(res)
-				if err := recorder.CheckSum(name, res.Value.Whole); err != nil {
+				if err := recorder.CheckSum(name, res.Value.Floor()); err != nil {
 					t.Errorf("cycle %d: %v", cycle, err)
 				}
 			}
@@ -124,7 +124,7 @@ func TestLostRequestsAndResponses(t *testing.T) {
 				t.Logf("%d requests and %d responses were lost", requests, responses)
 				res, err := direct.call(getOp("once-"+protocol), "")
 				if err != nil || res.Value != quipu.Int(int64(clients*calls)) {
-					t.Fatalf("got value %d, %v, want %d", res.Value.Whole, err, clients*calls)
+					t.Fatalf("got value %d, %v, want %d", res.Value.Floor(), err, clients*calls)
 				}
 				if requests == 0 || responses == 0 {
 					t.Fatal("want at least one lost request and one lost response")
@@ -155,7 +155,7 @@ func TestLostRequestsAndResponses(t *testing.T) {
 				res, err := direct.call(getOp("plain-"+protocol), "")
 				if want := acked.Load() + lost; err != nil || res.Value != quipu.Int(want) || want >= int64(clients*calls) {
 					t.Fatalf("got value %d, %v, want %d acknowledged + %d lost responses, and less than the %d sent",
-						res.Value.Whole, err, acked.Load(), lost, clients*calls)
+						res.Value.Floor(), err, acked.Load(), lost, clients*calls)
 				}
 			})
 		})

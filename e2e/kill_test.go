@@ -13,7 +13,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/internal/store"
 )
 
 // TestKillCycles checks that a single node loses no acknowledged add when it is killed under load
@@ -117,7 +117,7 @@ func (l *killLoad) runPlain(ctx context.Context, s *server) {
 }
 
 func (l *killLoad) runWithIDs(ctx context.Context, s *server) {
-	ids := quipu.NewIDSource(nil)
+	ids := store.NewIDSource(nil)
 	for ctx.Err() == nil {
 		id := ids.Next().String()
 		l.withID.sent.Add(1)

@@ -15,7 +15,7 @@ import (
 	"testing"
 	"time"
 
-	quipuclient "github.com/quipudb/quipu/client"
+	quipuclient "github.com/quipudb/quipu/clients/go/client"
 	"github.com/quipudb/quipu/internal/lease/detection"
 	"github.com/quipudb/quipu/internal/supervisor"
 	"github.com/quipudb/quipu/internal/testutil/testserver"

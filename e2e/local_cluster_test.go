@@ -9,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	quipuclient "github.com/quipudb/quipu/client"
+	quipuclient "github.com/quipudb/quipu/clients/go/client"
 )
 
 // localCluster is a cluster managed by quipu up.

@@ -20,7 +20,7 @@ import (
 
 	"github.com/redis/go-redis/v9"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/limit"
 )
 
@@ -123,7 +123,7 @@ func (m *memoryTest) run(t *testing.T, name string, attacks ...func(*testing.T))
 			waitFor(t, "a normal request", func() error { // a retry is safe because of the ID
 				result, err := c.call(addOp(counter, 1), id)
 				if err == nil && result.Code == quipu.CodeOK && result.Value != quipu.Int(count) {
-					t.Errorf("got the count %d, want %d", result.Value.Whole, count)
+					t.Errorf("got the count %d, want %d", result.Value.Floor(), count)
 				}
 				return errors.Join(err, result.Err())
 			})

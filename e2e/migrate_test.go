@@ -7,8 +7,9 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/quipudb/quipu"
-	quipuclient "github.com/quipudb/quipu/client"
+	quipuclient "github.com/quipudb/quipu/clients/go/client"
+	"github.com/quipudb/quipu/clients/go/quipu"
+	"github.com/quipudb/quipu/internal/store"
 )
 
 // TestMigrate checks that quipu migrate copies counters, item sets and request IDs from the Raft store
@@ -25,19 +26,19 @@ func testMigrateRoundTrip(t *testing.T, tableNode *server) {
 
 	names, setItems := sized(300, 3000), sized(100, 1500)
 	source, target := newClient(t, origin), newClient(t, tableNode)
-	var ops []quipu.Op
+	var ops []store.Op
 	for i := range names - 2 { // two marker counters are added below
-		ops = append(ops, quipu.Op{Kind: quipu.KindSet, Name: fmt.Sprint("counter/", i), Value: quipu.Int(int64(i * i))})
+		ops = append(ops, store.Op{Kind: store.KindSet, Name: fmt.Sprint("counter/", i), Value: quipu.Int(int64(i * i))})
 	}
 	for i := range setItems {
-		ops = append(ops, quipu.Op{Kind: quipu.KindAddItem, Name: "set", Member: fmt.Sprint(i)})
+		ops = append(ops, store.Op{Kind: store.KindAddItem, Name: "set", Member: fmt.Sprint(i)})
 	}
 	if _, err := source.Batch(t.Context(), ops); err != nil {
 		t.Fatal(err)
 	}
 	// This request is retried after each migration, and must return its original result.
 	// The counter starts at 2*2, so that result is 9.
-	request := quipu.Op{Kind: quipu.KindAdd, Name: "counter/2", Value: quipu.Int(5), Options: &quipu.Options{ID: source.NewID()}}
+	request := store.Op{Kind: store.KindAdd, Name: "counter/2", Value: quipu.Int(5), Options: &store.Options{ID: source.NewID()}}
 	checkRequest := func(c *quipuclient.Client, replayed bool) {
 		t.Helper()
 		if got, err := c.Do(t.Context(), request); err != nil || got.Value != quipu.Int(9) || got.Replayed != replayed {

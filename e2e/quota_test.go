@@ -12,8 +12,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/quipudb/quipu"
-	quipuclient "github.com/quipudb/quipu/client"
+	quipuclient "github.com/quipudb/quipu/clients/go/client"
+	"github.com/quipudb/quipu/clients/go/quipu"
+	"github.com/quipudb/quipu/internal/store"
 )
 
 // TestQuotaWithNodeKill keeps two quotas nearly exhausted through three nodes, and kills the node that orders their writes.
@@ -32,8 +33,8 @@ func TestQuotaWithNodeKill(t *testing.T) {
 type quotaAdmission struct {
 	id           string // of a reservation
 	amount, used int64  // used is the consumed or settled amount; see weight
-	limits       []quipuclient.Quota
-	quotas       []quipuclient.QuotaStatus
+	limits       []quipu.Quota
+	quotas       []quipu.QuotaStatus
 	replayed     bool
 	expiresAt    time.Time // in log time
 
@@ -67,28 +68,28 @@ type quotaWorker struct {
 	t      *testing.T
 	client *quipuclient.Client
 	rng    *rand.Rand
-	limits []quipuclient.Quota
+	limits []quipu.Quota
 
 	batched bool // it uses sendBatch
 	ownName string
 	ownUsed int64
 }
 
-func (w *quotaWorker) observe(statuses ...quipuclient.QuotaStatus) {
+func (w *quotaWorker) observe(statuses ...quipu.QuotaStatus) {
 	const headroom = 20
 	for _, s := range statuses {
-		i := slices.IndexFunc(w.limits, func(q quipuclient.Quota) bool { return q.Name == s.Name })
-		w.limits[i].Limit = quipu.Int(s.Used.Whole + headroom*weight(i))
+		i := slices.IndexFunc(w.limits, func(q quipu.Quota) bool { return q.Name == s.Name })
+		w.limits[i].Limit = quipu.Int(s.Used.Floor() + headroom*weight(i))
 	}
 }
 
 // sendBatch sends a request together with a consume of the worker's own quota, which must count exactly once. It sometimes
 // sets or deletes that quota.
 func (w *quotaWorker) sendBatch(request quipuclient.QuotaRequest) quipuclient.QuotaResult {
-	ctx, own := w.t.Context(), quipuclient.Quota{Name: w.ownName, Step: "total", Limit: quipu.Int(1e9)}
+	ctx, own := w.t.Context(), quipu.Quota{Name: w.ownName, Step: "total", Limit: quipu.Int(1e9)}
 	results := w.client.QuotaBatch(ctx, request, quipuclient.ConsumeRequest(w.client.NewID(), quipu.Int(1), own))
 	w.ownUsed++
-	if got := results[1]; got.Err != nil || got.Consumption.Quotas[0].Used.Whole != w.ownUsed {
+	if got := results[1]; got.Err != nil || got.Consumption.Quotas[0].Used.Floor() != w.ownUsed {
 		w.t.Errorf("got %+v, want %d used", got, w.ownUsed)
 	}
 	switch w.rng.IntN(10) {
@@ -156,9 +157,9 @@ func (w *quotaWorker) finish(a *quotaAdmission) {
 		time.Sleep(min(time.Until(a.expiresAt), time.Second))
 	}
 	a.used, a.settleSent = w.rng.Int64N(7), time.Now()
-	var amounts []quipuclient.QuotaAmount
+	var amounts []quipu.QuotaAmount
 	for i, q := range a.limits {
-		amounts = append(amounts, quipuclient.QuotaAmount{Name: q.Name, Step: q.Step, Amount: quipu.Int(a.used * weight(i))})
+		amounts = append(amounts, quipu.QuotaAmount{Name: q.Name, Step: q.Step, Amount: quipu.Int(a.used * weight(i))})
 	}
 	var err error
 	if w.batched {
@@ -198,7 +199,7 @@ func testQuotaWithNodeKill(t *testing.T, nodes []*server, victim *server) {
 		w := quotaWorker{
 			t: t, client: newQuotaClient(t, slices.Concat(nodes[i%len(nodes):], nodes[:i%len(nodes)])...),
 			rng:     rand.New(rand.NewPCG(seed, uint64(i))),
-			limits:  []quipuclient.Quota{{Name: "user", Step: "minute"}, {Name: "org", Step: "total"}},
+			limits:  []quipu.Quota{{Name: "user", Step: "minute"}, {Name: "org", Step: "total"}},
 			batched: i%2 == 1, ownName: fmt.Sprint("worker", i),
 		}
 		wg.Go(func() {
@@ -219,14 +220,14 @@ func testQuotaWithNodeKill(t *testing.T, nodes []*server, victim *server) {
 func checkQuotaAdmissions(t *testing.T, admissions []*quotaAdmission) {
 	for _, b := range admissions {
 		for i, s := range b.quotas {
-			least, limit := b.amount*weight(i), b.limits[i].Limit.Whole
+			least, limit := b.amount*weight(i), b.limits[i].Limit.Floor()
 			for _, a := range admissions {
 				if a.quotas[i].Period.Equal(s.Period) {
 					least += a.leastShare(b) * weight(i)
 				}
 			}
 			// The numbers of a repeated reservation are from the time of the retry.
-			if reported := s.Used.Whole + s.Reserved.Whole; least > limit || !b.replayed && (reported > limit || reported < least) {
+			if reported := s.Used.Floor() + s.Reserved.Floor(); least > limit || !b.replayed && (reported > limit || reported < least) {
 				t.Fatalf("%+v was admitted with at least %d of %d in %s", b, least, limit, s.Name)
 			}
 		}
@@ -235,7 +236,7 @@ func checkQuotaAdmissions(t *testing.T, admissions []*quotaAdmission) {
 
 // checkQuotaUsage checks that the usage of each period is the sum of its consumes and settlements.
 func checkQuotaUsage(t *testing.T, c *quipuclient.Client, admissions []*quotaAdmission) {
-	key := func(s quipuclient.QuotaStatus) string { return fmt.Sprint(s.Name, " from ", s.Period) }
+	key := func(s quipu.QuotaStatus) string { return fmt.Sprint(s.Name, " from ", s.Period) }
 	want, reservations := make(map[string]int64), make(map[string]string) // a reservation shows its periods, even after their end
 	for _, a := range admissions {
 		for i, s := range a.quotas {
@@ -251,7 +252,7 @@ func checkQuotaUsage(t *testing.T, c *quipuclient.Client, admissions []*quotaAdm
 			r, err := c.Reservation(t.Context(), id)
 			for _, q := range r.Quotas {
 				s := q.QuotaStatus
-				if s.Used.Whole != want[key(s)] {
+				if s.Used.Floor() != want[key(s)] {
 					t.Fatalf("%s: got %v used, want %d", key(s), s.Used, want[key(s)])
 				}
 				if s.Reserved.Sign() != 0 {
@@ -283,16 +284,16 @@ func TestQuotaMigration(t *testing.T) {
 	source := newServer(t)
 	source.env = []string{"QUIPU_TEST_CLOCK_OFFSET=-5m"}
 	source.start()
-	q, id := quipuclient.Quota{Name: "api", Step: "minute", Limit: quipu.Int(10)}, quipu.RequestID{Key: "order-17"}
-	amount := quipu.Decimal{Whole: 7, Fraction: quipu.FractionScale / 4}
-	credits := quipuclient.Quota{Name: "credits", Step: "total", Limit: quipu.Int(900), Amount: new(quipu.Int(100))}
-	send := func(n *server) (quipuclient.Consumption, quipuclient.Reservation) {
+	q, id := quipu.Quota{Name: "api", Step: "minute", Limit: quipu.Int(10)}, store.RequestID{Key: "order-17"}
+	amount := quipu.NewDecimal(7, quipu.FractionScale/4)
+	credits := quipu.Quota{Name: "credits", Step: "total", Limit: quipu.Int(900), Amount: new(quipu.Int(100))}
+	send := func(n *server) (quipu.Consumption, quipu.Reservation) {
 		t.Helper()
 		c := newQuotaClient(t, n)
-		_, deleteErr := c.DeleteQuota(t.Context(), quipu.RequestID{Key: "delete"}, "credits", "total")
+		_, deleteErr := c.DeleteQuota(t.Context(), store.RequestID{Key: "delete"}, "credits", "total")
 		consumed, consumeErr := c.Consume(t.Context(), id, amount, q, credits)
-		_, setErr := c.SetQuotaUsage(t.Context(), quipu.RequestID{Key: "set"}, "credits", "total", quipu.Int(5), nil)
-		batch := c.QuotaBatch(t.Context(), quipuclient.ConsumeRequest(quipu.RequestID{Key: "batched"}, amount, credits))
+		_, setErr := c.SetQuotaUsage(t.Context(), store.RequestID{Key: "set"}, "credits", "total", quipu.Int(5), nil)
+		batch := c.QuotaBatch(t.Context(), quipuclient.ConsumeRequest(store.RequestID{Key: "batched"}, amount, credits))
 		reserved, reserveErr := c.Reserve(t.Context(), "call-18", quipu.Int(2), time.Hour, q, credits)
 		if err := errors.Join(deleteErr, consumeErr, setErr, batch[0].Err, reserveErr); err != nil {
 			t.Fatal(err)
@@ -313,9 +314,9 @@ func TestQuotaMigration(t *testing.T) {
 		t.Helper()
 		checkRetries(n)
 		want, _ := wantReserved.Quotas[0].Used.Add(quipu.Int(3))
-		spent := quipuclient.QuotaAmount{Name: "credits", Step: "total", Amount: quipu.Int(40)}
+		spent := quipu.QuotaAmount{Name: "credits", Step: "total", Amount: quipu.Int(40)}
 		r, err := newQuotaClient(t, n).Settle(t.Context(), "call-18", quipu.Int(3), spent)
-		if err != nil || r.Replayed || r.Quotas[0].Used != want || r.Quotas[0].Reserved.Sign() != 0 || r.Quotas[1].Remaining.Whole != 755 {
+		if err != nil || r.Replayed || r.Quotas[0].Used != want || r.Quotas[0].Reserved.Sign() != 0 || r.Quotas[1].Remaining.Floor() != 755 {
 			t.Errorf("got %+v, %v; want %v used, nothing reserved and 755 credits left", r, err, want)
 		}
 	}

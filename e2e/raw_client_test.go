@@ -12,7 +12,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
+	"github.com/quipudb/quipu/internal/store"
 )
 
 // rawClient is a single HTTP or RESP connection. It sends one operation at a time and never retries,
@@ -61,11 +62,11 @@ func (c *rawClient) Read(p []byte) (int, error) {
 // The result code only distinguishes outcomes: CodeOK, CodeNotReady for not applied, and CodeUnknown.
 // Over RESP, only TRYAGAIN and BUSY count as not applied. Other rejections, such as IDREUSED, are
 // returned as an error with CodeUnknown.
-func (c *rawClient) call(op quipu.Op, id string) (quipu.Result, error) {
+func (c *rawClient) call(op store.Op, id string) (store.Result, error) {
 	if c.conn == nil {
 		conn, err := c.dial(c.addr)
 		if err != nil {
-			return quipu.Result{}, fmt.Errorf("%w: %w", errNotSent, err)
+			return store.Result{}, fmt.Errorf("%w: %w", errNotSent, err)
 		}
 		c.conn = conn
 		c.reader = bufio.NewReader(c)
@@ -77,30 +78,30 @@ func (c *rawClient) call(op quipu.Op, id string) (quipu.Result, error) {
 		encode, readResponse = c.respRequest, c.readRESPReply
 	}
 	_, err := io.WriteString(c.conn, encode(op, id))
-	var res quipu.Result
+	var res store.Result
 	if err == nil {
 		res, err = readResponse()
 	}
 	if err != nil {
 		c.close()
-		return quipu.Result{Code: quipu.CodeUnknown}, err
+		return store.Result{Code: quipu.CodeUnknown}, err
 	}
 	return res, nil
 }
 
 // httpRequest encodes op. Any kind other than KindGet, KindCount and KindAddItem is sent as an add.
-func httpRequest(op quipu.Op, id string) string {
+func httpRequest(op store.Op, id string) string {
 	const tenant = "/v1/tenants/default/"
 	head, body := "", ""
 	switch op.Kind {
-	case quipu.KindGet:
+	case store.KindGet:
 		head = "GET " + tenant + "counters/" + op.Name
-	case quipu.KindCount:
+	case store.KindCount:
 		head = "GET " + tenant + "sets/" + op.Name + "/count"
-	case quipu.KindAddItem:
+	case store.KindAddItem:
 		head = "PUT " + tenant + "sets/" + op.Name + "/items/" + op.Member
 	default:
-		head, body = "POST "+tenant+"counters/"+op.Name+"/add", fmt.Sprintf(`{"delta":%d}`, op.Value.Whole)
+		head, body = "POST "+tenant+"counters/"+op.Name+"/add", fmt.Sprintf(`{"delta":%d}`, op.Value.Floor())
 	}
 	head += " HTTP/1.1\r\nHost: localhost\r\n"
 	if id != "" {
@@ -109,15 +110,15 @@ func httpRequest(op quipu.Op, id string) string {
 	return fmt.Sprintf("%sContent-Length: %d\r\n\r\n%s", head, len(body), body)
 }
 
-func (c *rawClient) readHTTPResponse() (quipu.Result, error) {
+func (c *rawClient) readHTTPResponse() (store.Result, error) {
 	resp, err := http.ReadResponse(c.reader, nil)
 	if err != nil {
-		return quipu.Result{}, err
+		return store.Result{}, err
 	}
 	defer resp.Body.Close()
 	body, err := io.ReadAll(resp.Body)
 	if err != nil {
-		return quipu.Result{}, err
+		return store.Result{}, err
 	}
 	var response struct {
 		Value, Count int64
@@ -126,24 +127,24 @@ func (c *rawClient) readHTTPResponse() (quipu.Result, error) {
 		Outcome      string
 	}
 	if err := json.Unmarshal(body, &response); err != nil {
-		return quipu.Result{}, fmt.Errorf("%s: %s: %w", resp.Status, body, err)
+		return store.Result{}, fmt.Errorf("%s: %s: %w", resp.Status, body, err)
 	}
 	switch {
 	case resp.StatusCode == http.StatusOK:
 		// A counter has a value and an item set has a count. The other field is 0.
-		res := quipu.Result{Value: quipu.Int(response.Value + response.Count), Replayed: response.Replayed}
+		res := store.Result{Value: quipu.Int(response.Value + response.Count), Replayed: response.Replayed}
 		if changed := response.Changed; changed != nil {
 			res.Changed, res.MemberExisted = *changed, !*changed
 		}
 		return res, nil
 	case resp.StatusCode == http.StatusNotFound:
-		return quipu.Result{}, nil // a missing name reads as 0
+		return store.Result{}, nil // a missing name reads as 0
 	}
 	c.lastError = string(body)
 	if response.Outcome == quipu.NotApplied.String() {
-		return quipu.Result{Code: quipu.CodeNotReady}, nil
+		return store.Result{Code: quipu.CodeNotReady}, nil
 	}
-	return quipu.Result{Code: quipu.CodeUnknown}, nil
+	return store.Result{Code: quipu.CodeUnknown}, nil
 }
 
 // addScript acts like INCRBY. It reads and then writes the counter, so it loses adds unless it is atomic.
@@ -151,27 +152,27 @@ const addScript = `local n = (redis.call('GET', KEYS[1]) or 0) + ARGV[1]; redis.
 
 // respRequest encodes op as an inline command. Any kind other than KindGet and KindCount is sent as
 // an add. Tests must send KindAddItem over HTTP, because SADD does not return the size of the set.
-func (c *rawClient) respRequest(op quipu.Op, id string) string {
+func (c *rawClient) respRequest(op store.Op, id string) string {
 	add := "INCRBY"
 	if c.scripted {
 		add = fmt.Sprintf("EVAL %q 1", addScript)
 	}
 	switch {
-	case op.Kind == quipu.KindGet:
+	case op.Kind == store.KindGet:
 		return "GET " + op.Name + "\r\n"
-	case op.Kind == quipu.KindCount:
+	case op.Kind == store.KindCount:
 		return "SCARD " + op.Name + "\r\n"
 	case id != "":
-		return fmt.Sprintf("QUIPU.ONCE %s %s %s %d\r\n", id, add, op.Name, op.Value.Whole)
+		return fmt.Sprintf("QUIPU.ONCE %s %s %s %d\r\n", id, add, op.Name, op.Value.Floor())
 	default:
-		return fmt.Sprintf("%s %s %d\r\n", add, op.Name, op.Value.Whole)
+		return fmt.Sprintf("%s %s %d\r\n", add, op.Name, op.Value.Floor())
 	}
 }
 
-func (c *rawClient) readRESPReply() (quipu.Result, error) {
+func (c *rawClient) readRESPReply() (store.Result, error) {
 	line, err := c.reader.ReadString('\n')
 	if err != nil {
-		return quipu.Result{}, err
+		return store.Result{}, err
 	}
 	line = strings.TrimSpace(line)
 	if strings.HasPrefix(line, "-") {
@@ -179,32 +180,32 @@ func (c *rawClient) readRESPReply() (quipu.Result, error) {
 	}
 	switch {
 	case strings.HasPrefix(line, "-UNKNOWN"):
-		return quipu.Result{Code: quipu.CodeUnknown}, nil
+		return store.Result{Code: quipu.CodeUnknown}, nil
 	case strings.HasPrefix(line, "-TRYAGAIN"), strings.HasPrefix(line, "-BUSY"):
-		return quipu.Result{Code: quipu.CodeNotReady}, nil
+		return store.Result{Code: quipu.CodeNotReady}, nil
 	case line == "$-1":
-		return quipu.Result{}, nil // a missing name reads as 0
+		return store.Result{}, nil // a missing name reads as 0
 	case strings.HasPrefix(line, "$"):
 		if line, err = c.reader.ReadString('\n'); err != nil {
-			return quipu.Result{}, err
+			return store.Result{}, err
 		}
 		line = ":" + strings.TrimSpace(line) // parse the bulk string as an integer reply
 	}
 	if !strings.HasPrefix(line, ":") {
-		return quipu.Result{}, fmt.Errorf("got reply %q, want an integer", line)
+		return store.Result{}, fmt.Errorf("got reply %q, want an integer", line)
 	}
 	v, err := strconv.ParseInt(line[1:], 10, 64)
-	return quipu.Result{Value: quipu.Int(v)}, err
+	return store.Result{Value: quipu.Int(v)}, err
 }
 
-func addOp(name string, delta int64) quipu.Op {
-	return quipu.Op{Kind: quipu.KindAdd, Tenant: quipu.DefaultTenant, Name: name, Value: quipu.Int(delta)}
+func addOp(name string, delta int64) store.Op {
+	return store.Op{Kind: store.KindAdd, Tenant: quipu.DefaultTenant, Name: name, Value: quipu.Int(delta)}
 }
 
-func getOp(name string) quipu.Op {
-	return quipu.Op{Kind: quipu.KindGet, Tenant: quipu.DefaultTenant, Name: name}
+func getOp(name string) store.Op {
+	return store.Op{Kind: store.KindGet, Tenant: quipu.DefaultTenant, Name: name}
 }
 
-func countOp(set string) quipu.Op {
-	return quipu.Op{Kind: quipu.KindCount, Tenant: quipu.DefaultTenant, Name: set}
+func countOp(set string) store.Op {
+	return store.Op{Kind: store.KindCount, Tenant: quipu.DefaultTenant, Name: set}
 }

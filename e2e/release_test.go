@@ -10,8 +10,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/quipudb/quipu"
-	quipuclient "github.com/quipudb/quipu/client"
+	quipuclient "github.com/quipudb/quipu/clients/go/client"
+	"github.com/quipudb/quipu/clients/go/quipu"
 )
 
 const usageZone = "Asia/Kolkata"
@@ -99,7 +99,7 @@ func writeRelease(t *testing.T, dir string) {
 	runTar(t, "-czf", dir+"/data.tar.gz", "-C", s.dir, "--exclude", "LOCK", "--owner", "0", "--group", "0", ".")
 }
 
-var releaseQuota = quipuclient.Quota{Name: "tokens", Step: "month", Limit: quipu.Int(100)}
+var releaseQuota = quipu.Quota{Name: "tokens", Step: "month", Limit: quipu.Int(100)}
 
 // writeReleaseTenant sends writes that the store deduplicates, so calling it again must change nothing.
 func writeReleaseTenant(t *testing.T, s *server, tenant string) {
@@ -110,7 +110,7 @@ func writeReleaseTenant(t *testing.T, s *server, tenant string) {
 	}
 	s.mustRun("add", "hits", "5", "--tenant", tenant, "--request-id", "order-17", "--ttl", "24h")
 	_, zoneErr := c.SetTimeZone(t.Context(), usageZone)
-	_, eventErr := c.SendEvents(t.Context(), quipuclient.Event{ID: "1", Time: releaseTime, Name: "calls", Subject: "ann"})
+	_, eventErr := c.SendEvents(t.Context(), quipu.Event{ID: "1", Time: releaseTime, Name: "calls", Subject: "ann"})
 	_, quotaErr := c.Reserve(t.Context(), "job-1", quipu.Int(7), time.Hour, releaseQuota)
 	if err := errors.Join(zoneErr, eventErr, quotaErr); err != nil {
 		t.Fatal(err)

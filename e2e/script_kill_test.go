@@ -10,7 +10,7 @@ import (
 
 	"github.com/redis/go-redis/v9"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/internal/store"
 	"github.com/quipudb/quipu/internal/testutil/poll"
 )
 
@@ -46,7 +46,7 @@ func TestScriptsAcrossLeaderKills(t *testing.T) {
 	defer stop()
 	for client := range clients {
 		wg.Go(func() {
-			for ids := quipu.NewIDSource(nil); !stopped.Load() && !t.Failed(); acked.Add(1) {
+			for ids := store.NewIDSource(nil); !stopped.Load() && !t.Failed(); acked.Add(1) {
 				id := ids.Next().String()
 				reply := once(client, id)
 				if again := once(client+1, id); again != reply {

@@ -24,9 +24,10 @@ import (
 	"testing"
 	"time"
 
-	"github.com/quipudb/quipu"
-	quipuclient "github.com/quipudb/quipu/client"
+	quipuclient "github.com/quipudb/quipu/clients/go/client"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/auth"
+	"github.com/quipudb/quipu/internal/store"
 	"github.com/quipudb/quipu/internal/testutil/poll"
 	"github.com/quipudb/quipu/internal/testutil/testcert"
 )
@@ -191,7 +192,7 @@ func (c *secureCluster) goClient() *quipuclient.Client {
 // incrementUntilDone increments a counter until ctx is done, and retries each write until it is
 // acknowledged. The nth write must return n.
 func incrementUntilDone(ctx context.Context, t *testing.T, name string, increment incrementer, count *atomic.Int64) {
-	for ids := quipu.NewIDSource(nil); ctx.Err() == nil; time.Sleep(5 * time.Millisecond) {
+	for ids := store.NewIDSource(nil); ctx.Err() == nil; time.Sleep(5 * time.Millisecond) {
 		id, value := ids.Next().String(), int64(0)
 		err := poll.Within(waitTimeout, func() (err error) {
 			value, err = increment(id)
@@ -215,9 +216,9 @@ func testSecureCluster(t *testing.T, c *secureCluster) {
 	client := c.goClient()
 	clients := map[string]incrementer{"curl": c.curl, "redis-cli": c.redisCLI, "redis-py": c.redisPy()}
 	clients["go"] = func(text string) (int64, error) {
-		id, _ := quipu.ParseRequestID(text)
-		r, err := client.Do(t.Context(), quipu.Op{Kind: quipu.KindAdd, Name: "go", Value: quipu.Int(1), Options: &quipu.Options{ID: id}})
-		return r.Value.Whole, err
+		id, _ := store.ParseRequestID(text)
+		r, err := client.Do(t.Context(), store.Op{Kind: store.KindAdd, Name: "go", Value: quipu.Int(1), Options: &store.Options{ID: id}})
+		return r.Value.Floor(), err
 	}
 	ctx, stop := context.WithCancel(t.Context())
 	var load sync.WaitGroup

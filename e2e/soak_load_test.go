@@ -17,8 +17,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/quipudb/quipu"
-	quipuclient "github.com/quipudb/quipu/client"
+	quipuclient "github.com/quipudb/quipu/clients/go/client"
+	"github.com/quipudb/quipu/clients/go/quipu"
+	"github.com/quipudb/quipu/internal/store"
 	"github.com/quipudb/quipu/internal/testutil/poll"
 )
 
@@ -46,7 +47,7 @@ const (
 type soakLoad struct {
 	servers   []string
 	transport soakTransport
-	ids       *quipu.IDSource
+	ids       *store.IDSource
 
 	// running is canceled to stop the clients after their current call.
 	running context.Context
@@ -109,7 +110,7 @@ func (st *soakTransport) takeSlowest() string {
 
 // startSoakLoad starts clients that together send about rate writes per second, or fewer on a slow machine.
 func startSoakLoad(t *testing.T, nodes []*server, rate int) *soakLoad {
-	l := &soakLoad{ids: quipu.NewIDSource(nil)}
+	l := &soakLoad{ids: store.NewIDSource(nil)}
 	l.transport.MaxIdleConnsPerHost = 32
 	for _, n := range nodes {
 		l.servers = append(l.servers, n.httpAddr)
@@ -134,7 +135,7 @@ func startSoakLoad(t *testing.T, nodes []*server, rate int) *soakLoad {
 		return time.Duration(soakBatchOps / (fraction * float64(rate)) * float64(time.Second))
 	}
 	for i := range soakTenants {
-		for _, newID := range []func() quipu.RequestID{l.ids.Next, newOpaqueKey} {
+		for _, newID := range []func() store.RequestID{l.ids.Next, newOpaqueKey} {
 			start(soakTenant(i), share(0.4/2/soakTenants), func(c *soakClient) error { return c.addAndReplay(i, newID) })
 		}
 		start(soakTenant(i), 10*time.Second, func(c *soakClient) error { return c.listCounters(i) })
@@ -165,8 +166,8 @@ func soakTenant(i int) string { return fmt.Sprint("tenant-", i) }
 
 func soakCounter(i int) string { return fmt.Sprintf("total/%04d", i) }
 
-func newOpaqueKey() quipu.RequestID {
-	return quipu.RequestID{Key: fmt.Sprintf("key-%016x%016x", rand.Uint64(), rand.Uint64())}
+func newOpaqueKey() store.RequestID {
+	return store.RequestID{Key: fmt.Sprintf("key-%016x%016x", rand.Uint64(), rand.Uint64())}
 }
 
 // via returns a client that tries the given node first. A client stays with the last node that responded, so
@@ -253,7 +254,7 @@ func (c *soakClient) next() bool {
 }
 
 // write sends a batch, and returns an error unless every operation succeeds with a result that is valid.
-func (c *soakClient) write(node int, ops []quipu.Op, valid func(i int, r quipu.Result) bool) ([]quipu.Result, error) {
+func (c *soakClient) write(node int, ops []store.Op, valid func(i int, r store.Result) bool) ([]store.Result, error) {
 	results, err := c.via(node, c.tenant).Batch(context.Background(), ops)
 	if err != nil {
 		return nil, fmt.Errorf("batch starting with %v %s: %w", ops[0].Kind, ops[0].Name, err)
@@ -267,16 +268,16 @@ func (c *soakClient) write(node int, ops []quipu.Op, valid func(i int, r quipu.R
 	return results, nil
 }
 
-func randomTTL(least, most time.Duration) quipu.Expiry {
-	return quipu.Expiry{Mode: quipu.ExpirySet, Ms: (least + rand.N(most-least)).Milliseconds()}
+func randomTTL(least, most time.Duration) store.Expiry {
+	return store.Expiry{Mode: store.ExpirySet, Ms: (least + rand.N(most-least)).Milliseconds()}
 }
 
 // addAndReplay adds to random counters, and gives some a TTL of days. It sends some batches again later, through
 // another node.
-func (c *soakClient) addAndReplay(tenant int, newID func() quipu.RequestID) error {
+func (c *soakClient) addAndReplay(tenant int, newID func() store.RequestID) error {
 	type batch struct {
-		ops       []quipu.Op
-		results   []quipu.Result
+		ops       []store.Op
+		results   []store.Result
 		sent, due time.Time
 	}
 	var pending []batch // to be replayed, in order
@@ -285,23 +286,23 @@ func (c *soakClient) addAndReplay(tenant int, newID func() quipu.RequestID) erro
 		var counters [soakBatchOps]int
 		for i := range counters {
 			counters[i] = rand.IntN(soakCounters)
-			op := quipu.Op{Kind: quipu.KindAdd, Name: soakCounter(counters[i]), Value: quipu.Int(1 + rand.Int64N(1000))}
-			op.Options = &quipu.Options{ID: newID()}
+			op := store.Op{Kind: store.KindAdd, Name: soakCounter(counters[i]), Value: quipu.Int(1 + rand.Int64N(1000))}
+			op.Options = &store.Options{ID: newID()}
 			if i%4 == 0 {
 				op.Options.Expiry = randomTTL(24*time.Hour, 30*24*time.Hour)
 			}
 			b.ops = append(b.ops, op)
-			c.sent[tenant][counters[i]].Add(op.Value.Whole)
+			c.sent[tenant][counters[i]].Add(op.Value.Floor())
 		}
 		var err error
-		b.results, err = c.write(c.node, b.ops, func(i int, r quipu.Result) bool {
-			return r.Value.Whole <= c.sent[tenant][counters[i]].Load()
+		b.results, err = c.write(c.node, b.ops, func(i int, r store.Result) bool {
+			return r.Value.Floor() <= c.sent[tenant][counters[i]].Load()
 		})
 		if err != nil {
 			return err
 		}
 		for i, op := range b.ops {
-			c.acked[tenant][counters[i]].Add(op.Value.Whole)
+			c.acked[tenant][counters[i]].Add(op.Value.Floor())
 		}
 		if rand.IntN(10) == 0 {
 			pending = append(pending, b)
@@ -312,7 +313,7 @@ func (c *soakClient) addAndReplay(tenant int, newID func() quipu.RequestID) erro
 			if time.Since(old.sent) > soakMaxReplayAge {
 				continue
 			}
-			isOriginal := func(i int, r quipu.Result) bool { return r.Replayed && r.Value == old.results[i].Value }
+			isOriginal := func(i int, r store.Result) bool { return r.Replayed && r.Value == old.results[i].Value }
 			if _, err := c.write(c.node+1, old.ops, isOriginal); err != nil {
 				return fmt.Errorf("replay after %v: %w", time.Since(old.sent), err)
 			}
@@ -373,11 +374,11 @@ func (c *soakClient) scrape() (map[string]int64, error) {
 
 // sendEvents sends events with random IDs. Each batch ends with an event that was sent before, at any time in the run.
 func (c *soakClient) sendEvents() error {
-	var samples []quipuclient.Event
+	var samples []quipu.Event
 	for c.next() {
-		var events []quipuclient.Event
+		var events []quipu.Event
 		for range soakBatchOps {
-			events = append(events, quipuclient.Event{ID: newOpaqueKey().Key, Name: soakEventName})
+			events = append(events, quipu.Event{ID: newOpaqueKey().Key, Name: soakEventName})
 		}
 		samples = append(samples, events[0])
 		events = append(events, samples[rand.IntN(len(samples))])
@@ -386,7 +387,7 @@ func (c *soakClient) sendEvents() error {
 			return fmt.Errorf("send events: %w", err)
 		}
 		for i, r := range results {
-			if !r.Counted() || i == soakBatchOps && r.Status != quipuclient.EventDuplicate {
+			if !r.Counted() || i == soakBatchOps && r.Status != quipu.EventDuplicate {
 				return fmt.Errorf("event %d with ID %s: unexpected result %+v", i, events[i].ID, r)
 			}
 		}
@@ -398,12 +399,12 @@ func (c *soakClient) sendEvents() error {
 // createExpiring creates counters with a TTL. The function name must return a new name for each number.
 func (c *soakClient) createExpiring(name func(n int) string) error {
 	for n := 0; c.next(); n += soakBatchOps {
-		ops := make([]quipu.Op, soakBatchOps)
+		ops := make([]store.Op, soakBatchOps)
 		for i := range ops {
-			options := &quipu.Options{Expiry: randomTTL(time.Second, soakMaxTTL)}
-			ops[i] = quipu.Op{Kind: quipu.KindAdd, Name: name(n + i), Value: quipu.Int(1), Options: options}
+			options := &store.Options{Expiry: randomTTL(time.Second, soakMaxTTL)}
+			ops[i] = store.Op{Kind: store.KindAdd, Name: name(n + i), Value: quipu.Int(1), Options: options}
 		}
-		if _, err := c.write(c.node, ops, func(_ int, r quipu.Result) bool { return r.Value == quipu.Int(1) }); err != nil {
+		if _, err := c.write(c.node, ops, func(_ int, r store.Result) bool { return r.Value == quipu.Int(1) }); err != nil {
 			return err
 		}
 		c.expiring.Add(soakBatchOps)
@@ -439,12 +440,12 @@ func (c *soakClient) fillAndDropSets() error {
 			if !c.next() {
 				return nil
 			}
-			size, ops := len(items), make([]quipu.Op, soakBatchOps)
+			size, ops := len(items), make([]store.Op, soakBatchOps)
 			for i := range ops {
 				items = append(items, fmt.Sprintf("item-%012d", round*soakSetItems/2+len(items)))
-				ops[i] = quipu.Op{Kind: quipu.KindAddItem, Name: set, Member: items[size+i]}
+				ops[i] = store.Op{Kind: store.KindAddItem, Name: set, Member: items[size+i]}
 			}
-			isNew := func(i int, r quipu.Result) bool { return r.Changed && r.Value == quipu.Int(int64(size+i+1)) }
+			isNew := func(i int, r store.Result) bool { return r.Changed && r.Value == quipu.Int(int64(size+i+1)) }
 			if _, err := c.write(c.node, ops, isNew); err != nil {
 				return err
 			}

@@ -12,7 +12,8 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
+	"github.com/quipudb/quipu/internal/store"
 	"github.com/quipudb/quipu/internal/testutil/poll"
 )
 
@@ -80,7 +81,7 @@ func TestOldNodesReturnAfterRestore(t *testing.T) {
 		lb.waitUntilDown(restored, old...)
 		for _, protocol := range []string{"http", "resp"} {
 			if res, err := lb.add(protocol); err == nil && res.Code == quipu.CodeOK {
-				t.Errorf("%s add while the new cluster is down: got value %d, want an error", protocol, res.Value.Whole)
+				t.Errorf("%s add while the new cluster is down: got value %d, want an error", protocol, res.Value.Floor())
 			}
 		}
 		old[0].expectValue("hits", 7)
@@ -277,7 +278,7 @@ func (lb *balancer) waitUntilDown(n *server, alreadyDown ...*server) {
 }
 
 // add increments the counter hits on a new connection, without a request ID.
-func (lb *balancer) add(protocol string) (quipu.Result, error) {
+func (lb *balancer) add(protocol string) (store.Result, error) {
 	client := &rawClient{protocol: protocol, addr: lb.addrs[protocol], dial: dialTCP, timeout: waitTimeout}
 	defer client.close()
 	return client.call(addOp("hits", 1), "")

@@ -13,7 +13,7 @@ import (
 	"testing"
 	"time"
 
-	quipuclient "github.com/quipudb/quipu/client"
+	quipuclient "github.com/quipudb/quipu/clients/go/client"
 	"github.com/quipudb/quipu/internal/supervisor"
 	"github.com/quipudb/quipu/internal/testutil/testserver"
 )

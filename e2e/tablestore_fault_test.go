@@ -14,9 +14,10 @@ import (
 	"testing"
 	"time"
 
-	"github.com/quipudb/quipu"
-	quipuclient "github.com/quipudb/quipu/client"
+	quipuclient "github.com/quipudb/quipu/clients/go/client"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/network/faultproxy"
+	"github.com/quipudb/quipu/internal/store"
 )
 
 // ownerFaults are the ways in which a node loses its shards.
@@ -202,10 +203,10 @@ func TestDatabaseUnreachable(t *testing.T) {
 		proxy.Set(faultproxy.Open)
 		for name, outcome := range outcomes {
 			if got := c.nodes[0].sendUntilOK(getOp(name), ""); outcome == quipu.NotApplied && got.Value != quipu.Int(0) {
-				t.Errorf("%s: got %d after the outcome %v", name, got.Value.Whole, outcome)
+				t.Errorf("%s: got %d after the outcome %v", name, got.Value.Floor(), outcome)
 			}
 			if got := c.nodes[1].sendUntilOK(addOp(name, 1), name); got.Value != quipu.Int(1) {
-				t.Errorf("%s: got %d after the outcome %v and a retry, want 1", name, got.Value.Whole, outcome)
+				t.Errorf("%s: got %d after the outcome %v and a retry, want 1", name, got.Value.Floor(), outcome)
 			}
 		}
 		c.waitAllReady()
@@ -213,7 +214,7 @@ func TestDatabaseUnreachable(t *testing.T) {
 }
 
 // sendUntilOK repeats an operation over HTTP until it succeeds.
-func (s *server) sendUntilOK(op quipu.Op, id string) (res quipu.Result) {
+func (s *server) sendUntilOK(op store.Op, id string) (res store.Result) {
 	s.t.Helper()
 	client := s.newRawClient("http")
 	defer client.close()
@@ -230,7 +231,7 @@ func (s *server) sendUntilOK(op quipu.Op, id string) (res quipu.Result) {
 // applied, and that its shard keeps working.
 func TestOversizedBatch(t *testing.T) {
 	onOneTableStore(t, func(t *testing.T, db database) {
-		var ops []quipu.Op
+		var ops []store.Op
 		for i := range 2000 {
 			ops = append(ops, addOp(fmt.Sprintf("%0400d", i), 1))
 		}
@@ -245,7 +246,7 @@ func TestOversizedBatch(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			if j := slices.IndexFunc(results, func(r quipu.Result) bool { return r.Value != quipu.Int(int64(i+1)) }); j >= 0 {
+			if j := slices.IndexFunc(results, func(r store.Result) bool { return r.Value != quipu.Int(int64(i+1)) }); j >= 0 {
 				t.Errorf("%s: operation %d: got %+v, want the value %d", n.name, j, results[j], i+1)
 			}
 		}

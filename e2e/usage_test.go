@@ -12,14 +12,14 @@ import (
 	"testing"
 	"time"
 
-	"github.com/quipudb/quipu"
-	quipuclient "github.com/quipudb/quipu/client"
+	quipuclient "github.com/quipudb/quipu/clients/go/client"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/network/faultproxy"
 )
 
 // usageWorkload is a list of events, and the rows that they must produce.
 type usageWorkload struct {
-	events []quipuclient.Event
+	events []quipu.Event
 	want   map[string]string // by name and start of the day
 }
 
@@ -30,8 +30,8 @@ func newUsageWorkload(n int) *usageWorkload {
 	for i := range n {
 		at, labels := now.Add(-time.Duration(i)*17*time.Minute), map[string]string{"app": fmt.Sprint(i % 3)}
 		w.events = append(w.events,
-			quipuclient.Event{ID: fmt.Sprint("s", i), Time: at, Name: "seconds", Labels: labels, Value: &quipu.Decimal{Fraction: 1e17}},
-			quipuclient.Event{ID: fmt.Sprint("u", i), Time: at, Name: "users", Labels: labels, Item: fmt.Sprint(i % 50)})
+			quipu.Event{ID: fmt.Sprint("s", i), Time: at, Name: "seconds", Labels: labels, Value: new(quipu.NewDecimal(0, 1e17))},
+			quipu.Event{ID: fmt.Sprint("u", i), Time: at, Name: "users", Labels: labels, Item: fmt.Sprint(i % 50)})
 		date := at.In(zone).Format(time.DateOnly) + "T00:00:00+05:30"
 		if tenths[date]++; users[date] == nil {
 			users[date] = make(map[int]bool)
@@ -50,7 +50,7 @@ func (w *usageWorkload) send(t *testing.T, c *quipuclient.Client, known, n int) 
 		t.Fatal(err)
 	}
 	for i, r := range results {
-		if !r.Counted() || i < known && r.Status != quipuclient.EventDuplicate {
+		if !r.Counted() || i < known && r.Status != quipu.EventDuplicate {
 			t.Fatalf("event %d of %d, with %d sent before: got %+v", i, n, known, r)
 		}
 	}
@@ -130,7 +130,7 @@ func testEventsWithFaults(t *testing.T, nodes []*server, committer func() *serve
 // closeAndErase erases a subject that has an event, and closes the periods that are more than two days old.
 func closeAndErase(t *testing.T, c *quipuclient.Client) (verify func(*testing.T, *quipuclient.Client)) {
 	ctx, earlier := t.Context(), time.Now().Add(-time.Second)
-	sent := []quipuclient.Event{{ID: "1", Name: "calls", Subject: "gone"}, {ID: "2", Name: "calls", Subject: "stays"}}
+	sent := []quipu.Event{{ID: "1", Name: "calls", Subject: "gone"}, {ID: "2", Name: "calls", Subject: "stays"}}
 	_, sendErr := c.SendEvents(ctx, sent...)
 	eraseErr := c.EraseSubject(ctx, "gone")
 	_, closeErr := c.CloseUsage(ctx, earlier.AddDate(0, 0, -2).Format(time.DateOnly))
@@ -139,13 +139,13 @@ func closeAndErase(t *testing.T, c *quipuclient.Client) (verify func(*testing.T,
 	}
 	return func(t *testing.T, c *quipuclient.Client) {
 		t.Helper()
-		results, sendErr := c.SendEvents(ctx, sent[0], quipuclient.Event{ID: "3", Name: "calls", Subject: "gone", Time: earlier},
-			quipuclient.Event{ID: "4", Name: "calls", Subject: "stays", Time: earlier.AddDate(0, 0, -5)})
+		results, sendErr := c.SendEvents(ctx, sent[0], quipu.Event{ID: "3", Name: "calls", Subject: "gone", Time: earlier},
+			quipu.Event{ID: "4", Name: "calls", Subject: "stays", Time: earlier.AddDate(0, 0, -5)})
 		usage, usageErr := c.Usage(ctx, quipuclient.UsageQuery{Name: "calls", By: []string{"subject"}})
 		if err := errors.Join(sendErr, usageErr); err != nil {
 			t.Fatal(err)
 		}
-		if results[0].Status != quipuclient.EventDuplicate || results[1].Reason != "erased" || results[2].Reason != "closed" ||
+		if results[0].Status != quipu.EventDuplicate || results[1].Reason != "erased" || results[2].Reason != "closed" ||
 			len(usage.Rows) != 1 || usage.Rows[0].Subject != "stays" || usage.Rows[0].Value != quipu.Int(1) {
 			t.Errorf("got the results %+v and the rows %+v", results, usage.Rows)
 		}

@@ -10,7 +10,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
+	"github.com/quipudb/quipu/internal/store"
 	"github.com/quipudb/quipu/internal/testutil/history"
 )
 
@@ -47,7 +48,7 @@ const (
 // startWorkload starts the given number of clients. They run until stop is called or the test ends.
 func (c *cluster) startWorkload(clients int, seed uint64) *workload {
 	w := &workload{t: c.t, done: make(chan struct{}), lastAck: time.Now()}
-	ids := quipu.NewIDSource(nil)
+	ids := store.NewIDSource(nil)
 	for i := range clients {
 		wc := &workloadClient{workload: w, id: i, ids: ids, rng: rand.New(rand.NewPCG(seed, uint64(i)))}
 		for _, n := range c.nodes {
@@ -120,7 +121,7 @@ func (w *workload) stop() {
 type workloadClient struct {
 	*workload
 	id        int
-	ids       *quipu.IDSource
+	ids       *store.IDSource
 	rng       *rand.Rand
 	nodes     []*rawClient // one connection per node
 	firstNode int          // index of the node to try first
@@ -153,7 +154,7 @@ func (wc *workloadClient) run() {
 }
 
 // nextOp returns a random operation, and whether to send it only once, without a request ID.
-func (wc *workloadClient) nextOp() (op quipu.Op, sendOnce bool) {
+func (wc *workloadClient) nextOp() (op store.Op, sendOnce bool) {
 	n := wc.assignGeneration()
 	name, set := fmt.Sprint("c", n), fmt.Sprint("s", n)
 	// Out of 20 operations, 5 read the counter, 1 counts the items, and 1 adds an item if the protocol
@@ -164,7 +165,7 @@ func (wc *workloadClient) nextOp() (op quipu.Op, sendOnce bool) {
 	case p == 5:
 		return countOp(set), true
 	case p == 6 && wc.nodes[0].protocol == "http":
-		return quipu.Op{Kind: quipu.KindAddItem, Tenant: quipu.DefaultTenant, Name: set, Member: fmt.Sprint("i", wc.rng.IntN(50))}, false
+		return store.Op{Kind: store.KindAddItem, Tenant: quipu.DefaultTenant, Name: set, Member: fmt.Sprint("i", wc.rng.IntN(50))}, false
 	default:
 		sendOnce = p < 9
 		return addOp(name, int64(1+wc.rng.IntN(3))), sendOnce
@@ -173,7 +174,7 @@ func (wc *workloadClient) nextOp() (op quipu.Op, sendOnce bool) {
 
 // do sends op, and retries it until it succeeds unless sendOnce is set. It reports whether the outcome
 // is known.
-func (wc *workloadClient) do(op quipu.Op, sendOnce bool) (res quipu.Result, known bool) {
+func (wc *workloadClient) do(op store.Op, sendOnce bool) (res store.Result, known bool) {
 	id := ""
 	if !sendOnce {
 		id = wc.ids.Next().String()
@@ -196,7 +197,7 @@ func (wc *workloadClient) do(op quipu.Op, sendOnce bool) (res quipu.Result, know
 		// The attempt failed. Only writes with a request ID are retried.
 		switch {
 		case op.Kind.IsRead():
-			return quipu.Result{Code: quipu.CodeNotReady}, true // a failed read has no effect
+			return store.Result{Code: quipu.CodeNotReady}, true // a failed read has no effect
 		case sendOnce:
 			return res, res.Code != quipu.CodeUnknown
 		case wc.t.Context().Err() != nil:
@@ -255,7 +256,7 @@ func (c *cluster) verifyHistory(w *workload) {
 
 // readFromAllNodes sends a read to every running node, records the results in the workload's
 // history, and returns the last value.
-func (c *cluster) readFromAllNodes(w *workload, op quipu.Op) (value int64) {
+func (c *cluster) readFromAllNodes(w *workload, op store.Op) (value int64) {
 	c.t.Helper()
 	const firstClientID = 1000 // above the IDs of the workload's clients
 	for i, n := range c.running() {
@@ -268,7 +269,7 @@ func (c *cluster) readFromAllNodes(w *workload, op quipu.Op) (value int64) {
 			continue
 		}
 		call.Return(res)
-		value = res.Value.Whole
+		value = res.Value.Floor()
 	}
 	return value
 }

@@ -11,9 +11,10 @@ import (
 	"sync"
 	"time"
 
-	"github.com/quipudb/quipu"
-	"github.com/quipudb/quipu/client"
+	"github.com/quipudb/quipu/clients/go/client"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/network/tlsconfig"
+	"github.com/quipudb/quipu/internal/store"
 )
 
 const loadCounter = "load"
@@ -24,7 +25,7 @@ type load struct {
 	client *client.Client
 
 	mu      sync.Mutex
-	ids     []quipu.RequestID
+	ids     []store.RequestID
 	slowest time.Duration
 }
 
@@ -46,8 +47,8 @@ func (o *operator) newLoad() *load {
 	return &load{operator: o, client: cl}
 }
 
-func addOp(id quipu.RequestID) quipu.Op {
-	return quipu.Op{Kind: quipu.KindAdd, Name: loadCounter, Value: quipu.Int(1), Options: &quipu.Options{ID: id}}
+func addOp(id store.RequestID) store.Op {
+	return store.Op{Kind: store.KindAdd, Name: loadCounter, Value: quipu.Int(1), Options: &store.Options{ID: id}}
 }
 
 // add increments the counter. The client retries until that succeeds.
@@ -97,7 +98,7 @@ func (l *load) check(want int) {
 func (l *load) checkResend() {
 	l.t.Helper()
 	for ids := range slices.Chunk(l.ids, 1000) {
-		var ops []quipu.Op
+		var ops []store.Op
 		for _, id := range ids {
 			ops = append(ops, addOp(id))
 		}

@@ -6,7 +6,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 )
 
 // Audit logs an administrative action and its result. action names the route or command, and target is

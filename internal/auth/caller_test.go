@@ -5,7 +5,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/auth"
 	"github.com/quipudb/quipu/internal/auth/authtest"
 	"github.com/quipudb/quipu/internal/store"

@@ -1,6 +1,9 @@
 package auth
 
-import "github.com/quipudb/quipu"
+import (
+	"github.com/quipudb/quipu/clients/go/quipu"
+	"github.com/quipudb/quipu/internal/store"
+)
 
 // Rule is the access that a route or command requires. The zero Rule denies everyone.
 type Rule uint8
@@ -28,15 +31,15 @@ const (
 func (r Rule) IsAdmin() bool { return r == TenantAdmin || r == ClusterAdmin }
 
 // RuleFor returns the rule for an operation. Kinds that only stores create get the zero Rule.
-func RuleFor(kind quipu.Kind) Rule {
+func RuleFor(kind store.Kind) Rule {
 	switch {
 	case kind.IsRead():
 		return TenantRead
-	case kind.Accepts(quipu.ArgName):
+	case kind.Accepts(store.ArgName):
 		return TenantWrite
-	case kind == quipu.KindDropTenant:
+	case kind == store.KindDropTenant:
 		return TenantAdmin
-	case kind == quipu.KindDropAll:
+	case kind == store.KindDropAll:
 		return ClusterAdmin
 	}
 	return 0

@@ -16,7 +16,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 )
 
 // Permission is a level of access. Each level includes the lower levels: a write returns the counter's

@@ -10,7 +10,7 @@ import (
 	"net/url"
 	"time"
 
-	"github.com/quipudb/quipu/client"
+	"github.com/quipudb/quipu/clients/go/client"
 	"github.com/quipudb/quipu/internal/tool/loadgen"
 )
 

@@ -13,9 +13,9 @@ import (
 	"strings"
 	"time"
 
-	"github.com/quipudb/quipu"
-	"github.com/quipudb/quipu/client"
-	"github.com/quipudb/quipu/internal/wire"
+	"github.com/quipudb/quipu/clients/go/client"
+	"github.com/quipudb/quipu/clients/go/quipu"
+	"github.com/quipudb/quipu/internal/store"
 )
 
 // serverFlags are shared by all commands that contact a server.
@@ -50,7 +50,7 @@ func send(ctx context.Context, cl *client.Client, method, path string) (io.ReadC
 	defer resp.Body.Close()
 	path, _, _ = strings.Cut(path, "?")
 	const maxErrorBytes = 1 << 20
-	var problem wire.Problem
+	var problem quipu.Problem
 	if json.NewDecoder(io.LimitReader(resp.Body, maxErrorBytes)).Decode(&problem) != nil || problem.Detail == "" {
 		return nil, &quipu.Error{Code: quipu.CodeInvalid, Message: fmt.Sprintf("%s %s: %s", method, path, resp.Status)}
 	}
@@ -58,7 +58,7 @@ func send(ctx context.Context, cl *client.Client, method, path string) (io.ReadC
 }
 
 // problemError is a server's error response.
-type problemError struct{ wire.Problem }
+type problemError struct{ quipu.Problem }
 
 func (e problemError) Error() string { return e.Detail }
 
@@ -130,12 +130,12 @@ type retryFlags struct {
 }
 
 // requestID returns the value of --request-id, or a new ID if the flag is not set.
-func (f *retryFlags) requestID(cl *client.Client) quipu.RequestID {
-	return cmp.Or(quipu.RequestID(f.RequestID), cl.NewID())
+func (f *retryFlags) requestID(cl *client.Client) store.RequestID {
+	return cmp.Or(store.RequestID(f.RequestID), cl.NewID())
 }
 
 // withRetryHint adds the request ID of a write to err if the write's outcome is unknown.
-func withRetryHint(err error, id quipu.RequestID) error {
+func withRetryHint(err error, id store.RequestID) error {
 	if errors.Is(err, quipu.ErrUnknown) {
 		return fmt.Errorf("%w\nto retry safely, run the same command with --request-id=%s", err, id)
 	}

@@ -7,7 +7,7 @@ import (
 	"os"
 	"time"
 
-	"github.com/quipudb/quipu/client"
+	"github.com/quipudb/quipu/clients/go/client"
 )
 
 type clockCmd struct {

@@ -6,8 +6,9 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/quipudb/quipu"
-	"github.com/quipudb/quipu/client"
+	"github.com/quipudb/quipu/clients/go/client"
+	"github.com/quipudb/quipu/clients/go/quipu"
+	"github.com/quipudb/quipu/internal/store"
 )
 
 type addCmd struct {
@@ -20,14 +21,14 @@ type addCmd struct {
 }
 
 func (c *addCmd) Run(ctx context.Context, cl *client.Client) error {
-	opts := quipu.Options{Lower: c.Lower, Upper: c.Upper}
+	opts := store.Options{Lower: c.Lower, Upper: c.Upper}
 	if c.TTL != nil {
 		if *c.TTL < time.Millisecond {
 			return usageErrorf("--ttl is %v, must be at least 1ms", *c.TTL)
 		}
-		opts.Expiry = quipu.Expiry{Mode: quipu.ExpirySet, Ms: c.TTL.Milliseconds()}
+		opts.Expiry = store.Expiry{Mode: store.ExpirySet, Ms: c.TTL.Milliseconds()}
 	}
-	return c.write(ctx, cl, quipu.Op{Kind: quipu.KindAdd, Name: c.Name, Value: c.Delta, Options: &opts})
+	return c.write(ctx, cl, store.Op{Kind: store.KindAdd, Name: c.Name, Value: c.Delta, Options: &opts})
 }
 
 type getCmd struct {
@@ -36,7 +37,7 @@ type getCmd struct {
 }
 
 func (c *getCmd) Run(ctx context.Context, cl *client.Client) error {
-	op := quipu.Op{Kind: quipu.KindGet, Name: c.Name}
+	op := store.Op{Kind: store.KindGet, Name: c.Name}
 	result, err := cl.Do(ctx, op)
 	if errors.Is(err, quipu.ErrWrongKind) {
 		return fmt.Errorf("%q is not a counter: read a hash with quipu hash get, or a set with quipu items list --set", c.Name)
@@ -57,7 +58,7 @@ type setCmd struct {
 }
 
 func (c *setCmd) Run(ctx context.Context, cl *client.Client) error {
-	return c.write(ctx, cl, quipu.Op{Kind: quipu.KindSet, Name: c.Name, Value: c.Value})
+	return c.write(ctx, cl, store.Op{Kind: store.KindSet, Name: c.Name, Value: c.Value})
 }
 
 type resetCmd struct {
@@ -66,7 +67,7 @@ type resetCmd struct {
 }
 
 func (c *resetCmd) Run(ctx context.Context, cl *client.Client) error {
-	return c.write(ctx, cl, quipu.Op{Kind: quipu.KindReset, Name: c.Name})
+	return c.write(ctx, cl, store.Op{Kind: store.KindReset, Name: c.Name})
 }
 
 type deleteCmd struct {
@@ -75,7 +76,7 @@ type deleteCmd struct {
 }
 
 func (c *deleteCmd) Run(ctx context.Context, cl *client.Client) error {
-	return c.write(ctx, cl, quipu.Op{Kind: quipu.KindDelete, Name: c.Name})
+	return c.write(ctx, cl, store.Op{Kind: store.KindDelete, Name: c.Name})
 }
 
 type listCmd struct {
@@ -84,7 +85,7 @@ type listCmd struct {
 }
 
 func (c *listCmd) Run(ctx context.Context, cl *client.Client) error {
-	return printAll(c.JSON, cl.Counters(ctx, c.Prefix), func(counter client.Counter) string {
+	return printAll(c.JSON, cl.Counters(ctx, c.Prefix), func(counter quipu.Counter) string {
 		return fmt.Sprintf("%v\t%s", counter.Value, counter.Name)
 	})
 }
@@ -96,9 +97,9 @@ type writeFlags struct {
 }
 
 // write executes op with a request ID and prints the result.
-func (f *writeFlags) write(ctx context.Context, cl *client.Client, op quipu.Op) error {
+func (f *writeFlags) write(ctx context.Context, cl *client.Client, op store.Op) error {
 	if op.Options == nil {
-		op.Options = new(quipu.Options)
+		op.Options = new(store.Options)
 	}
 	op.Options.ID = f.requestID(cl)
 	result, err := cl.Do(ctx, op)
@@ -110,13 +111,13 @@ func (f *writeFlags) write(ctx context.Context, cl *client.Client, op quipu.Op) 
 
 // printResult prints the counter's value, or its previous value after a reset or delete. With
 // --json, it prints both.
-func (f *serverFlags) printResult(op quipu.Op, result quipu.Result) error {
+func (f *serverFlags) printResult(op store.Op, result store.Result) error {
 	value := result.Value
 	var old *quipu.Decimal
 	switch op.Kind {
-	case quipu.KindReset, quipu.KindDelete:
+	case store.KindReset, store.KindDelete:
 		value, old = result.Old, new(result.Old)
-	case quipu.KindSet:
+	case store.KindSet:
 		old = new(result.Old)
 	}
 	return printOne(f.JSON, struct {

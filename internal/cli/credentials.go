@@ -13,8 +13,8 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/quipudb/quipu"
-	"github.com/quipudb/quipu/client"
+	"github.com/quipudb/quipu/clients/go/client"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/network/tlsconfig"
 )
 

@@ -15,7 +15,8 @@ import (
 	"github.com/dustin/go-humanize"
 	"github.com/prometheus/common/model"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
+	"github.com/quipudb/quipu/internal/store"
 )
 
 // decodeString stores an argument unchanged. Kong's decoder replaces invalid UTF-8 with U+FFFD, which
@@ -46,7 +47,7 @@ func decodeAmount(ctx *kong.DecodeContext, target reflect.Value) error {
 	if token.IsEOL() {
 		return errors.New("expected a decimal number")
 	}
-	d, err := quipu.ParseDecimal(fmt.Sprint(token.Value))
+	d, err := quipu.RoundDecimal(fmt.Sprint(token.Value))
 	reflect.Indirect(target).Set(reflect.ValueOf(d))
 	return err
 }
@@ -100,11 +101,11 @@ func (s *byteSize) UnmarshalText(text []byte) error {
 }
 
 // requestIDValue is a flag value that holds a valid request ID.
-type requestIDValue quipu.RequestID
+type requestIDValue store.RequestID
 
 // UnmarshalText implements encoding.TextUnmarshaler.
 func (v *requestIDValue) UnmarshalText(text []byte) error {
-	id, err := quipu.ParseRequestID(string(text))
+	id, err := store.ParseRequestID(string(text))
 	*v = requestIDValue(id)
 	return err
 }

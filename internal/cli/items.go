@@ -5,8 +5,8 @@ import (
 	"errors"
 	"fmt"
 
-	"github.com/quipudb/quipu"
-	"github.com/quipudb/quipu/client"
+	"github.com/quipudb/quipu/clients/go/client"
+	"github.com/quipudb/quipu/clients/go/quipu"
 )
 
 type itemsCmd struct {

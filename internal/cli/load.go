@@ -9,8 +9,8 @@ import (
 	"io"
 	"os"
 
-	"github.com/quipudb/quipu"
-	"github.com/quipudb/quipu/client"
+	"github.com/quipudb/quipu/clients/go/client"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/api/httpapi"
 )
 
@@ -81,7 +81,7 @@ type eventLoader struct {
 	progress *progress
 	totals   loadTotals
 
-	batch      []client.Event
+	batch      []quipu.Event
 	batchLines []int // the line number of each event
 	batchBytes int
 }
@@ -146,7 +146,7 @@ func (l *eventLoader) add(number int, line []byte) {
 }
 
 // parseEventLine applies the server's rules, because one malformed event would fail its whole batch.
-func parseEventLine(line []byte) (client.Event, error) {
+func parseEventLine(line []byte) (quipu.Event, error) {
 	event, err := httpapi.ParseEvent(line)
 	if err != nil {
 		return event, err
@@ -172,11 +172,11 @@ func (l *eventLoader) flush(ctx context.Context) error {
 	}
 	for i, result := range results {
 		switch result.Status {
-		case client.EventAccepted:
+		case quipu.EventAccepted:
 			l.totals.Accepted++
-		case client.EventDuplicate:
+		case quipu.EventDuplicate:
 			l.totals.Duplicates++
-		case client.EventRejected:
+		case quipu.EventRejected:
 			l.totals.Rejected++
 			l.progress.printLine("line %d: rejected (%s): %s", l.batchLines[i], result.Reason, result.Detail)
 		default:

@@ -8,8 +8,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/quipudb/quipu"
-	"github.com/quipudb/quipu/client"
+	"github.com/quipudb/quipu/clients/go/client"
+	"github.com/quipudb/quipu/clients/go/quipu"
 )
 
 type quotaCmd struct {
@@ -37,8 +37,8 @@ type quotaFlags struct {
 	StartDate string        `help:"A date on which a week, month or year starts, such as 2026-01-31." placeholder:"DATE"`
 }
 
-func (f *quotaFlags) quota() client.Quota {
-	return client.Quota{Name: f.Name, Step: f.Step, Limit: f.Limit, StartDate: f.StartDate}
+func (f *quotaFlags) quota() quipu.Quota {
+	return quipu.Quota{Name: f.Name, Step: f.Step, Limit: f.Limit, StartDate: f.StartDate}
 }
 
 // explainDenial gives a certain denial its exit code, and prints the quota if the output is JSON.
@@ -54,7 +54,7 @@ func (f *quotaFlags) explainDenial(err error) error {
 	return err
 }
 
-func formatQuota(s client.QuotaStatus) string {
+func formatQuota(s quipu.QuotaStatus) string {
 	amounts := fmt.Sprintf("%s: used %v of %v, %v reserved, %v remaining", s.Name, s.Used, s.Limit, s.Reserved, s.Remaining)
 	if s.ResetAt.IsZero() {
 		return amounts
@@ -63,7 +63,7 @@ func formatQuota(s client.QuotaStatus) string {
 }
 
 // formatReservation returns the summary of a write, followed by a line for each quota.
-func formatReservation(summary string, r client.Reservation) string {
+func formatReservation(summary string, r quipu.Reservation) string {
 	lines := []string{summary}
 	for _, q := range r.Quotas {
 		lines = append(lines, formatQuota(q.QuotaStatus))
@@ -110,17 +110,17 @@ type quotaSettleCmd struct {
 
 var quotaAmountPattern = regexp.MustCompile(`^(.+):(\w+)=([^=]+)$`)
 
-func parseQuotaAmount(text string) (client.QuotaAmount, error) {
+func parseQuotaAmount(text string) (quipu.QuotaAmount, error) {
 	if parts := quotaAmountPattern.FindStringSubmatch(text); parts != nil {
-		if amount, err := quipu.ParseDecimal(parts[3]); err == nil {
-			return client.QuotaAmount{Name: parts[1], Step: parts[2], Amount: amount}, nil
+		if amount, err := quipu.RoundDecimal(parts[3]); err == nil {
+			return quipu.QuotaAmount{Name: parts[1], Step: parts[2], Amount: amount}, nil
 		}
 	}
-	return client.QuotaAmount{}, usageErrorf("--quota must be NAME:STEP=N, such as tokens:month=420, not %q", text)
+	return quipu.QuotaAmount{}, usageErrorf("--quota must be NAME:STEP=N, such as tokens:month=420, not %q", text)
 }
 
 func (c *quotaSettleCmd) Run(ctx context.Context, cl *client.Client) error {
-	var quotas []client.QuotaAmount
+	var quotas []quipu.QuotaAmount
 	for _, text := range c.Quota {
 		q, err := parseQuotaAmount(text)
 		if err != nil {
@@ -156,7 +156,7 @@ type quotaListCmd struct {
 }
 
 func (c *quotaListCmd) Run(ctx context.Context, cl *client.Client) error {
-	return printAll(c.JSON, cl.QuotasNearLimit(ctx, c.Prefix, c.MinShare), func(s client.QuotaStatus) string {
+	return printAll(c.JSON, cl.QuotasNearLimit(ctx, c.Prefix, c.MinShare), func(s quipu.QuotaStatus) string {
 		return fmt.Sprintf("%v\t%v\t%v\t%s\t%s", s.Used, s.Reserved, s.Limit, s.Step, s.Name)
 	})
 }
@@ -167,7 +167,7 @@ type quotaReservationsCmd struct {
 }
 
 func (c *quotaReservationsCmd) Run(ctx context.Context, cl *client.Client) error {
-	return printAll(c.JSON, cl.Reservations(ctx, c.Prefix), func(r client.OpenReservation) string {
+	return printAll(c.JSON, cl.Reservations(ctx, c.Prefix), func(r quipu.OpenReservation) string {
 		return fmt.Sprintf("%v\t%s\t%s", r.Amount, r.ExpiresAt.Format(time.RFC3339), r.ID)
 	})
 }

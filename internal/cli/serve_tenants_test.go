@@ -12,8 +12,9 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/quipudb/quipu"
-	"github.com/quipudb/quipu/client"
+	"github.com/quipudb/quipu/clients/go/client"
+	"github.com/quipudb/quipu/clients/go/quipu"
+	"github.com/quipudb/quipu/internal/store"
 	"github.com/quipudb/quipu/internal/testutil/poll"
 )
 
@@ -70,7 +71,7 @@ func TestTenantLimits(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer c.CloseIdle()
-	add := func(name string) quipu.Op { return quipu.Op{Kind: quipu.KindAdd, Name: name, Value: quipu.Int(1)} }
+	add := func(name string) store.Op { return store.Op{Kind: store.KindAdd, Name: name, Value: quipu.Int(1)} }
 
 	var created atomic.Int64
 	var wg sync.WaitGroup
@@ -90,12 +91,12 @@ func TestTenantLimits(t *testing.T) {
 	n.expectPage("/metrics", `quipu_tenant_limit_rejections_total{limit="names"} 15`)
 
 	reload("tenant-max-names: {acme: 6}\ntenant-rate-limit: {acme: 1}")
-	if _, err := c.Atomic(t.Context(), slices.Repeat([]quipu.Op{add("sixth")}, 5000)); err != nil {
+	if _, err := c.Atomic(t.Context(), slices.Repeat([]store.Op{add("sixth")}, 5000)); err != nil {
 		t.Fatalf("batch larger than the burst: %v", err)
 	}
 	wg.Go(func() {
 		if r, err := c.Do(t.Context(), add("sixth")); err != nil || r.Value != quipu.Int(5001) {
-			t.Errorf("add after the rate limit was removed: got %d, %v; want 5001", r.Value.Whole, err)
+			t.Errorf("add after the rate limit was removed: got %d, %v; want 5001", r.Value.Floor(), err)
 		}
 	})
 	poll.Until(t, "the client to retry", func() bool { return retries.Load() > 0 })

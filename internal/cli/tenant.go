@@ -8,7 +8,7 @@ import (
 
 	"github.com/charmbracelet/x/term"
 
-	"github.com/quipudb/quipu/client"
+	"github.com/quipudb/quipu/clients/go/client"
 )
 
 type tenantCmd struct {

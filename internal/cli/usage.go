@@ -11,8 +11,8 @@ import (
 	"text/tabwriter"
 	"time"
 
-	"github.com/quipudb/quipu"
-	"github.com/quipudb/quipu/client"
+	"github.com/quipudb/quipu/clients/go/client"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/metering/usage"
 )
 
@@ -28,7 +28,7 @@ type eventCmd struct {
 }
 
 func (c *eventCmd) Run(ctx context.Context, cl *client.Client) error {
-	event := client.Event{ID: cl.NewID().String(), Time: c.Time, Name: c.Name, Labels: c.Label, Value: c.Value}
+	event := quipu.Event{ID: cl.NewID().String(), Time: c.Time, Name: c.Name, Labels: c.Label, Value: c.Value}
 	if c.ID != nil {
 		event.ID = *c.ID
 	}
@@ -42,7 +42,7 @@ func (c *eventCmd) Run(ctx context.Context, cl *client.Client) error {
 		return usageErrorf("--id, --item and --subject must not be empty") // the client would treat the flag as omitted
 	}
 	results, err := cl.SendEvents(ctx, event)
-	if err == nil && results[0].Status == client.EventUnknown {
+	if err == nil && results[0].Status == quipu.EventUnknown {
 		err = &quipu.Error{Code: quipu.CodeUnknown, Message: "the outcome is unknown, and a retry was rejected: " + results[0].Detail}
 	}
 	switch {
@@ -81,7 +81,7 @@ func (c *usageCmd) Run(ctx context.Context, cl *client.Client) error {
 	case c.Name == nil && !reflect.ValueOf(c.reportFlags).IsZero():
 		return usageErrorf("a report needs a name; run quipu usage without flags to list the names")
 	case c.Name == nil:
-		return printAll(c.JSON, cl.UsageNames(ctx, ""), func(n client.UsageName) string { return n.Kind + "\t" + n.Name })
+		return printAll(c.JSON, cl.UsageNames(ctx, ""), func(n quipu.UsageName) string { return n.Kind + "\t" + n.Name })
 	}
 	query := client.UsageQuery{
 		Name: *c.Name, From: c.From, To: c.To, Step: c.Step, Subject: c.Subject, By: c.By, Top: c.Top, Kind: c.Kind,
@@ -156,7 +156,7 @@ func formatBound(t time.Time) string {
 }
 
 // printUsage prints a table. It shows both bounds of each row, because the range can clip a period.
-func printUsage(report *client.Usage, columns []string) error {
+func printUsage(report *quipu.Usage, columns []string) error {
 	format := formatBound
 	if report.Step == "hour" {
 		format = func(t time.Time) string { return t.Format(hourLayout) }
@@ -182,7 +182,7 @@ type closeCmd struct {
 }
 
 func (c *closeCmd) Run(ctx context.Context, cl *client.Client) (err error) {
-	var calendar client.Calendar
+	var calendar quipu.Calendar
 	if c.Before == nil {
 		calendar, err = cl.TimeZone(ctx)
 	} else if err = c.confirm(ctx, fmt.Sprintf("close the usage of tenant %q before %s", cl.Tenant(), *c.Before)); err == nil {
@@ -219,7 +219,7 @@ type timeZoneCmd struct {
 }
 
 func (c *timeZoneCmd) Run(ctx context.Context, cl *client.Client) (err error) {
-	var calendar client.Calendar
+	var calendar quipu.Calendar
 	if c.Zone == nil {
 		calendar, err = cl.TimeZone(ctx)
 	} else {

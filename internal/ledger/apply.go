@@ -8,7 +8,7 @@ import (
 
 	"github.com/cespare/xxhash/v2"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/naming"
 	"github.com/quipudb/quipu/internal/reuse"
 	"github.com/quipudb/quipu/internal/store"
@@ -73,7 +73,7 @@ func (sm *machine) apply(e *Entry) store.ApplyStatus {
 }
 
 // read executes read-only operations without a log entry. Their data must be cached.
-func (sm *machine) read(now int64, ops []quipu.Op, results []quipu.Result) {
+func (sm *machine) read(now int64, ops []store.Op, results []store.Result) {
 	now = sm.meta.timeAt(now)
 	for i := range ops {
 		results[i] = sm.applyOp(&ops[i], store.Hash(ops[i].Tenant, ops[i].Name))
@@ -262,13 +262,13 @@ func (sm *machine) updateChecksum(r *store.Record, res *store.RecordResult) {
 	}
 	h += res.Revision*multiplier + uint64(res.ExpireAt)
 	h ^= uint64(res.Code)<<32 + uint64(res.Overflows.Count())<<40
-	h = bits.RotateLeft64(h*multiplier, 31) ^ (uint64(res.Value.Whole) + res.Value.Fraction*multiplier)
+	h = bits.RotateLeft64(h*multiplier, 31) ^ (uint64(res.Value.Floor()) + res.Value.Fraction()*multiplier)
 	sm.meta.checksum = bits.RotateLeft64((sm.meta.checksum^h)*multiplier, 29) + sm.meta.opNumber
 }
 
 // applyOnce applies an operation and records its request ID, if it has one. A retry returns the
 // original result instead.
-func (sm *machine) applyOnce(op *quipu.Op, hash uint64) quipu.Result {
+func (sm *machine) applyOnce(op *store.Op, hash uint64) store.Result {
 	if op.ID().IsZero() {
 		return sm.applyOp(op, hash)
 	}
@@ -289,7 +289,7 @@ func (sm *machine) applyOnce(op *quipu.Op, hash uint64) quipu.Result {
 }
 
 // checkID returns the original receipt if op is a retry, or the code with which op's request ID is rejected.
-func (sm *machine) checkID(op *quipu.Op, hash uint64) (*store.Receipt, quipu.Code) {
+func (sm *machine) checkID(op *store.Op, hash uint64) (*store.Receipt, quipu.Code) {
 	id := op.ID()
 	if id.IsZero() {
 		return nil, quipu.CodeOK
@@ -329,7 +329,7 @@ func (sm *machine) viewOf(t *tenant, index uint32) nameView {
 	e := sm.cache.names.entry(index)
 	e.flags |= entryReferenced
 	v := nameView{tenant: t, index: index, entry: e}
-	if e.kind != quipu.KindNone && !sm.meta.isExpired(sm.cache.names.expireAt(e)) {
+	if e.kind != store.KindNone && !sm.meta.isExpired(sm.cache.names.expireAt(e)) {
 		v.nameState, v.exists = sm.cache.names.state(e), true
 	}
 	return v
@@ -362,12 +362,12 @@ func (sm *machine) lastRemoval(tenant string) (opNumber uint64) {
 }
 
 // prepareWrite creates the name's tenant and cache entry if needed, and removes an expired value.
-func (sm *machine) prepareWrite(op *quipu.Op, hash uint64, v nameView) nameView {
+func (sm *machine) prepareWrite(op *store.Op, hash uint64, v nameView) nameView {
 	t := sm.writableTenant(op.Tenant)
 	if v.entry == nil {
 		v = sm.lookup(op.Tenant, op.Name, hash)
 	}
-	if v.entry.kind != quipu.KindNone && !v.exists {
+	if v.entry.kind != store.KindNone && !v.exists {
 		sm.removeName(t, v.index)
 	}
 	v.tenant = t
@@ -376,7 +376,7 @@ func (sm *machine) prepareWrite(op *quipu.Op, hash uint64, v nameView) nameView 
 
 // removeName deletes a name with its items or fields.
 func (sm *machine) removeName(t *tenant, index uint32) {
-	if e := sm.cache.names.entry(index); e.kind != quipu.KindCounter {
+	if e := sm.cache.names.entry(index); e.kind != store.KindCounter {
 		sm.cache.dropSet(sm.cache.setOf(e))
 		sm.cache.current.removals += e.value
 	}
@@ -396,10 +396,10 @@ func (sm *machine) unlinkName(t *tenant, index uint32) {
 }
 
 // createName turns the cache entry of an absent name into an empty counter, item set or hash.
-func (sm *machine) createName(t *tenant, index uint32, kind quipu.NameKind) *cacheEntry {
+func (sm *machine) createName(t *tenant, index uint32, kind store.NameKind) *cacheEntry {
 	e := sm.cache.markDirty(index)
 	s := nameState{kind: kind}
-	if kind != quipu.KindCounter {
+	if kind != store.KindCounter {
 		sm.meta.lastSetID++
 		s.set = sm.meta.lastSetID
 	}
@@ -420,8 +420,8 @@ func (sm *machine) countName(t *tenant, e *cacheEntry, n int64) {
 }
 
 // currentResult returns a result that describes the name's current state.
-func (sm *machine) currentResult(v *nameView) quipu.Result {
-	res := quipu.Result{Now: sm.meta.time, Revision: sm.meta.opNumber}
+func (sm *machine) currentResult(v *nameView) store.Result {
+	res := store.Result{Now: sm.meta.time, Revision: sm.meta.opNumber}
 	if v.exists {
 		res.Existed = true
 		res.Kind = v.kind
@@ -433,16 +433,16 @@ func (sm *machine) currentResult(v *nameView) quipu.Result {
 }
 
 // reportRemoval updates res after the operation has removed its name.
-func (sm *machine) reportRemoval(res *quipu.Result) {
-	res.Value, res.Kind, res.ExpireAt = quipu.Decimal{}, quipu.KindNone, 0
+func (sm *machine) reportRemoval(res *store.Result) {
+	res.Value, res.Kind, res.ExpireAt = quipu.Decimal{}, store.KindNone, 0
 	res.Changed, res.Revision = true, sm.meta.opNumber
 }
 
 // reject returns a result with the given code and the current state of the operation's name and field.
-func (sm *machine) reject(op *quipu.Op, hash uint64, code quipu.Code) quipu.Result {
+func (sm *machine) reject(op *store.Op, hash uint64, code quipu.Code) store.Result {
 	v := sm.lookup(op.Tenant, op.Name, hash)
 	res := sm.currentResult(&v)
-	if op.Kind.Accepts(quipu.ArgField) {
+	if op.Kind.Accepts(store.ArgField) {
 		sm.readField(op, &v, &res)
 	}
 	res.Code = code
@@ -450,9 +450,9 @@ func (sm *machine) reject(op *quipu.Op, hash uint64, code quipu.Code) quipu.Resu
 }
 
 // check returns the code with which op must be rejected, or CodeOK. fraction is the fraction of op's counter or field.
-func (sm *machine) check(op *quipu.Op, v *nameView, opts *quipu.Options, fraction uint64) quipu.Code {
+func (sm *machine) check(op *store.Op, v *nameView, opts *store.Options, fraction uint64) quipu.Code {
 	switch {
-	case opts.If.Kind != quipu.IfAlways && !sm.meetsPrecondition(v, op, opts.If):
+	case opts.If.Kind != store.IfAlways && !sm.meetsPrecondition(v, op, opts.If):
 		return quipu.CodePrecondition
 	case v.exists && !(v.hasKind(requiredKind(op)) && v.hasKind(opts.RequireKind)):
 		return quipu.CodeWrongKind
@@ -465,21 +465,21 @@ func (sm *machine) check(op *quipu.Op, v *nameView, opts *quipu.Options, fractio
 }
 
 // hasKind reports whether the name has the given kind. KindNone matches any kind.
-func (v *nameView) hasKind(kind quipu.NameKind) bool { return kind == quipu.KindNone || v.kind == kind }
+func (v *nameView) hasKind(kind store.NameKind) bool { return kind == store.KindNone || v.kind == kind }
 
 // meetsPrecondition evaluates p for v, which is the state of op's name.
-func (sm *machine) meetsPrecondition(v *nameView, op *quipu.Op, p quipu.Precondition) bool {
+func (sm *machine) meetsPrecondition(v *nameView, op *store.Op, p store.Precondition) bool {
 	switch p.Kind {
-	case quipu.IfRevision:
+	case store.IfRevision:
 		return v.exists && v.revision == p.Revision
-	case quipu.IfExists:
+	case store.IfExists:
 		return v.exists
-	case quipu.IfItemAbsent:
-		if op.Kind == quipu.KindRename {
+	case store.IfItemAbsent:
+		if op.Kind == store.KindRename {
 			return !v.exists || !sm.lookupTarget(op).exists
 		}
 		return !readsItem(op, v.kind) || sm.item(v, op.Member) == nil
-	case quipu.IfAbsent:
+	case store.IfAbsent:
 		return !v.exists && (p.Revision == 0 || sm.lastRemoval(op.Tenant) <= p.Revision)
 	default:
 		return true
@@ -487,86 +487,86 @@ func (sm *machine) meetsPrecondition(v *nameView, op *quipu.Op, p quipu.Precondi
 }
 
 // requiredKind returns the kind that an existing name must have for op, or KindNone for any kind.
-func requiredKind(op *quipu.Op) quipu.NameKind {
-	if op.Kind == quipu.KindSet && op.Options != nil && op.Options.Replace {
-		return quipu.KindNone
+func requiredKind(op *store.Op) store.NameKind {
+	if op.Kind == store.KindSet && op.Options != nil && op.Options.Replace {
+		return store.KindNone
 	}
 	return op.Kind.NameKind()
 }
 
 // readsItem reports whether op reads its item or field if its name has the given kind.
-func readsItem(op *quipu.Op, kind quipu.NameKind) bool {
-	return op.Kind.Accepts(quipu.ArgItem|quipu.ArgField) && op.Kind.NameKind() == kind
+func readsItem(op *store.Op, kind store.NameKind) bool {
+	return op.Kind.Accepts(store.ArgItem|store.ArgField) && op.Kind.NameKind() == kind
 }
 
-var noOptions quipu.Options
+var noOptions store.Options
 
 // applyOp applies op as operation sm.meta.opNumber. It ignores the request ID.
-func (sm *machine) applyOp(op *quipu.Op, hash uint64) quipu.Result {
+func (sm *machine) applyOp(op *store.Op, hash uint64) store.Result {
 	opts := op.Options
 	if opts == nil {
 		opts = &noOptions
 	}
 	switch op.Kind {
-	case quipu.KindDropTenant:
+	case store.KindDropTenant:
 		return sm.dropTenant(op.Tenant)
-	case quipu.KindDropAll:
+	case store.KindDropAll:
 		return sm.dropAll()
 	case store.KindImportID:
-		return quipu.Result{Now: sm.meta.time, Revision: sm.meta.opNumber} // applyOnce records the ID
+		return store.Result{Now: sm.meta.time, Revision: sm.meta.opNumber} // applyOnce records the ID
 	}
 	view := sm.lookup(op.Tenant, op.Name, hash)
-	if op.Kind.Accepts(quipu.ArgField) {
+	if op.Kind.Accepts(store.ArgField) {
 		return sm.applyFieldOp(op, hash, view, opts)
 	}
 	res := sm.currentResult(&view)
-	if res.Code = sm.check(op, &view, opts, res.Value.Fraction); res.Code != quipu.CodeOK {
+	if res.Code = sm.check(op, &view, opts, res.Value.Fraction()); res.Code != quipu.CodeOK {
 		return res
 	}
 	switch op.Kind {
-	case quipu.KindGet, quipu.KindStat, quipu.KindCount:
+	case store.KindGet, store.KindStat, store.KindCount:
 		// res already holds the result.
-	case quipu.KindHasItem:
+	case store.KindHasItem:
 		res.MemberExisted = view.exists && sm.item(&view, op.Member) != nil
-	case quipu.KindAdd:
+	case store.KindAdd:
 		value, code := addWithinBounds(view.decimal(), op, opts)
 		if code != quipu.CodeOK {
 			res.Code = code
 			return res
 		}
 		sm.writeCounter(op, hash, view, opts, &res, value)
-	case quipu.KindSet:
-		if view.exists && view.kind != quipu.KindCounter {
+	case store.KindSet:
+		if view.exists && view.kind != store.KindCounter {
 			sm.removeName(view.tenant, view.index)
 			view.exists, view.nameState = false, nameState{}
 			res.Old = quipu.Int(0)
 		}
 		sm.writeCounter(op, hash, view, opts, &res, op.Value)
-	case quipu.KindReset:
+	case store.KindReset:
 		if view.exists {
 			sm.writeCounter(op, hash, view, opts, &res, quipu.Decimal{})
 		} else {
 			sm.prepareWrite(op, hash, view) // only removes an expired value and creates the tenant
 		}
-	case quipu.KindDelete:
+	case store.KindDelete:
 		view = sm.prepareWrite(op, hash, view)
 		if view.exists {
 			sm.removeName(view.tenant, view.index)
 			sm.reportRemoval(&res)
 		}
-	case quipu.KindRename:
+	case store.KindRename:
 		sm.rename(op, sm.prepareWrite(op, hash, view), &res)
-	case quipu.KindAddItem:
+	case store.KindAddItem:
 		sm.addItem(op, sm.prepareWrite(op, hash, view), &res)
-	case quipu.KindRemoveItem:
+	case store.KindRemoveItem:
 		sm.removeItem(op, sm.prepareWrite(op, hash, view), &res)
-	case quipu.KindExpire:
+	case store.KindExpire:
 		view = sm.prepareWrite(op, hash, view)
 		if view.exists {
 			sm.applyExpire(view, opts, &res)
 		}
 	case store.KindSweep:
-		if view.entry != nil && view.entry.kind != quipu.KindNone && !view.exists { // stored but expired
+		if view.entry != nil && view.entry.kind != store.KindNone && !view.exists { // stored but expired
 			sm.removeName(view.tenant, view.index)
 			res.Changed = true
 		}
@@ -577,33 +577,33 @@ func (sm *machine) applyOp(op *quipu.Op, hash uint64) quipu.Result {
 }
 
 // writeCounter sets a counter's value and expiry, creating the counter if needed.
-func (sm *machine) writeCounter(op *quipu.Op, hash uint64, v nameView, o *quipu.Options, res *quipu.Result, value quipu.Decimal) {
+func (sm *machine) writeCounter(op *store.Op, hash uint64, v nameView, o *store.Options, res *store.Result, value quipu.Decimal) {
 	v = sm.prepareWrite(op, hash, v)
 	var e *cacheEntry
 	if v.exists {
 		e = sm.cache.markDirty(v.index)
 	} else {
-		e = sm.createName(v.tenant, v.index, quipu.KindCounter)
+		e = sm.createName(v.tenant, v.index, store.KindCounter)
 	}
 	sm.cache.names.setValue(e, value)
 	e.revision = sm.meta.opNumber
-	if o.Expiry.Mode != quipu.ExpiryKeep {
+	if o.Expiry.Mode != store.ExpiryKeep {
 		if expireAt, update := sm.newExpiry(o.Expiry, sm.cache.names.expireAt(e)); update {
 			sm.cache.setExpiry(v.index, expireAt)
 		}
 	}
-	res.Changed, res.Kind, res.Value = true, quipu.KindCounter, value
+	res.Changed, res.Kind, res.Value = true, store.KindCounter, value
 	res.Revision = sm.meta.opNumber
 	res.ExpireAt = sm.cache.names.expireAt(e)
 	if sm.meta.isExpired(res.ExpireAt) {
 		sm.removeName(v.tenant, v.index)
-		res.Kind, res.ExpireAt = quipu.KindNone, 0
+		res.Kind, res.ExpireAt = store.KindNone, 0
 	}
 }
 
-func (sm *machine) applyExpire(v nameView, o *quipu.Options, res *quipu.Result) {
+func (sm *machine) applyExpire(v nameView, o *store.Options, res *store.Result) {
 	expireAt, update := sm.newExpiry(o.Expiry, v.expireAt)
-	if !update || o.Expiry.Mode == quipu.ExpiryRemove && v.expireAt == 0 {
+	if !update || o.Expiry.Mode == store.ExpiryRemove && v.expireAt == 0 {
 		return
 	}
 	e := sm.cache.markDirty(v.index)
@@ -612,17 +612,17 @@ func (sm *machine) applyExpire(v nameView, o *quipu.Options, res *quipu.Result) 
 	res.Changed, res.Revision, res.ExpireAt = true, sm.meta.opNumber, expireAt
 	if sm.meta.isExpired(expireAt) {
 		sm.removeName(v.tenant, v.index)
-		res.Kind, res.ExpireAt = quipu.KindNone, 0
+		res.Kind, res.ExpireAt = store.KindNone, 0
 	}
 }
 
 // newExpiry evaluates x against the current expiry. If update is true, the expiry must be changed to
 // expireAt, where 0 means none.
-func (sm *machine) newExpiry(x quipu.Expiry, current int64) (expireAt int64, update bool) {
+func (sm *machine) newExpiry(x store.Expiry, current int64) (expireAt int64, update bool) {
 	switch x.Mode {
-	case quipu.ExpiryKeep:
+	case store.ExpiryKeep:
 		return 0, false
-	case quipu.ExpiryRemove:
+	case store.ExpiryRemove:
 		return 0, true
 	}
 	expireAt = x.Ms
@@ -636,13 +636,13 @@ func (sm *machine) newExpiry(x quipu.Expiry, current int64) (expireAt int64, upd
 		return 0, false
 	}
 	switch x.Cond {
-	case quipu.ExpiryIfNone:
+	case store.ExpiryIfNone:
 		update = current == 0
-	case quipu.ExpiryIfSome:
+	case store.ExpiryIfSome:
 		update = current != 0
-	case quipu.ExpiryIfLater:
+	case store.ExpiryIfLater:
 		update = current != 0 && expireAt > current
-	case quipu.ExpiryIfSooner:
+	case store.ExpiryIfSooner:
 		update = current == 0 || expireAt < current
 	default:
 		update = true
@@ -651,9 +651,9 @@ func (sm *machine) newExpiry(x quipu.Expiry, current int64) (expireAt int64, upd
 }
 
 // addWithinBounds returns value plus op's delta, subject to the bounds in o and the range of a counter.
-func addWithinBounds(value quipu.Decimal, op *quipu.Op, o *quipu.Options) (quipu.Decimal, quipu.Code) {
+func addWithinBounds(value quipu.Decimal, op *store.Op, o *store.Options) (quipu.Decimal, quipu.Code) {
 	sum, ok := value.Add(op.Value)
-	over, under := !ok && op.Value.Whole >= 0, !ok && op.Value.Whole < 0
+	over, under := !ok && op.Value.Floor() >= 0, !ok && op.Value.Floor() < 0
 	switch {
 	case over || ok && o.Upper != nil && sum.Cmp(*o.Upper) > 0:
 		return saturateOrReject(value, op.Value, o.Upper, math.MaxInt64, o)
@@ -665,7 +665,7 @@ func addWithinBounds(value quipu.Decimal, op *quipu.Op, o *quipu.Options) (quipu
 }
 
 // saturateOrReject handles a sum that exceeds the caller's bound or, without one, int64Limit.
-func saturateOrReject(value, delta quipu.Decimal, bound *quipu.Decimal, int64Limit int64, o *quipu.Options) (quipu.Decimal, quipu.Code) {
+func saturateOrReject(value, delta quipu.Decimal, bound *quipu.Decimal, int64Limit int64, o *store.Options) (quipu.Decimal, quipu.Code) {
 	stop, code := quipu.Int(int64Limit), quipu.CodeOverflow
 	if bound != nil {
 		stop, code = *bound, quipu.CodeOutOfBounds
@@ -702,7 +702,7 @@ func (sm *machine) tryFastAdd(r *store.Record, out *store.RecordResult) bool {
 		return false
 	}
 	e := sm.cache.names.entry(sm.hint)
-	if e.kind != quipu.KindCounter || e.extra != 0 || addsBeforeOverflow(e.value, r.Op.Value.Whole, r.Times) != r.Times {
+	if e.kind != store.KindCounter || e.extra != 0 || addsBeforeOverflow(e.value, r.Op.Value.Floor(), r.Times) != r.Times {
 		return false
 	}
 	first := sm.meta.opNumber + 1
@@ -710,10 +710,10 @@ func (sm *machine) tryFastAdd(r *store.Record, out *store.RecordResult) bool {
 	e = sm.cache.markDirty(sm.hint)
 	e.flags |= entryReferenced
 	old := e.value
-	e.value += r.Op.Value.Whole * int64(r.Times)
+	e.value += r.Op.Value.Floor() * int64(r.Times)
 	e.revision = sm.meta.opNumber
-	out.Result = quipu.Result{
-		Existed: true, Changed: true, Kind: quipu.KindCounter, Value: quipu.Int(e.value), Old: quipu.Int(old), Revision: first, Now: sm.meta.time,
+	out.Result = store.Result{
+		Existed: true, Changed: true, Kind: store.KindCounter, Value: quipu.Int(e.value), Old: quipu.Int(old), Revision: first, Now: sm.meta.time,
 	}
 	return true
 }
@@ -726,7 +726,7 @@ func (sm *machine) applyCoalesced(r *store.Record, out *store.RecordResult) {
 	v := sm.lookup(r.Op.Tenant, r.Op.Name, r.Hash)
 	out.Result = sm.currentResult(&v)
 	defer func() { sm.meta.opNumber = first + uint64(r.Ops) - 1 }()
-	if v.exists && v.kind != quipu.KindCounter {
+	if v.exists && v.kind != store.KindCounter {
 		out.Code = quipu.CodeWrongKind
 		return
 	}
@@ -756,7 +756,7 @@ func (sm *machine) applyCoalesced(r *store.Record, out *store.RecordResult) {
 		}
 		position += times
 	}
-	applyRun(r.Op.Value.Whole, r.Times)
+	applyRun(r.Op.Value.Floor(), r.Times)
 	for _, run := range r.ExtraRuns {
 		applyRun(run.Delta, run.Times)
 	}
@@ -769,10 +769,11 @@ func (sm *machine) applyCoalesced(r *store.Record, out *store.RecordResult) {
 	if v.exists {
 		e = sm.cache.markDirty(v.index)
 	} else {
-		e = sm.createName(v.tenant, v.index, quipu.KindCounter)
+		e = sm.createName(v.tenant, v.index, store.KindCounter)
 	}
 	e.value, e.revision = value, first+uint64(appliedEnd)-1
-	out.Changed, out.Kind, out.Value.Whole, out.ExpireAt = true, quipu.KindCounter, value, sm.cache.names.expireAt(e)
+	out.Value = quipu.NewDecimal(value, out.Value.Fraction())
+	out.Changed, out.Kind, out.ExpireAt = true, store.KindCounter, sm.cache.names.expireAt(e)
 }
 
 // addsBeforeOverflow returns how often delta can be added to value without overflow, up to times. Once
@@ -792,9 +793,9 @@ func addsBeforeOverflow(value, delta int64, times uint32) uint32 {
 }
 
 // dropTenant removes all names of a tenant in constant time.
-func (sm *machine) dropTenant(name string) quipu.Result {
+func (sm *machine) dropTenant(name string) store.Result {
 	t := sm.writableTenant(name)
-	res := quipu.Result{Now: sm.meta.time, Revision: sm.meta.opNumber, Old: quipu.Int(t.names.visible())}
+	res := store.Result{Now: sm.meta.time, Revision: sm.meta.opNumber, Old: quipu.Int(t.names.visible())}
 	sm.cache.markTenantDirty(t)
 	if !t.reserved {
 		sm.meta.userNames.subtract(t.names)
@@ -811,9 +812,9 @@ func (sm *machine) dropTenant(name string) quipu.Result {
 
 // dropAll removes the names of all non-reserved tenants in constant time, by raising firstLiveKeyspace
 // above their keyspaces. Each tenant gets a new keyspace on its next write.
-func (sm *machine) dropAll() quipu.Result {
+func (sm *machine) dropAll() store.Result {
 	m := &sm.meta
-	res := quipu.Result{Now: m.time, Revision: m.opNumber, Old: quipu.Int(m.userNames.visible())}
+	res := store.Result{Now: m.time, Revision: m.opNumber, Old: quipu.Int(m.userNames.visible())}
 	if m.userNames.all > 0 {
 		sm.cache.current.removals += manyRemovals
 	}
@@ -848,12 +849,12 @@ func (sm *machine) newKeyspace(reserved bool) uint64 {
 	return sm.meta.lastKeyspace
 }
 
-func (sm *machine) addItem(op *quipu.Op, v nameView, res *quipu.Result) {
-	knownAbsent := op.Options != nil && op.Options.If.Kind == quipu.IfItemAbsent
+func (sm *machine) addItem(op *store.Op, v nameView, res *store.Result) {
+	knownAbsent := op.Options != nil && op.Options.If.Kind == store.IfItemAbsent
 	var e *cacheEntry
 	switch {
 	case !v.exists:
-		e = sm.createName(v.tenant, v.index, quipu.KindItems)
+		e = sm.createName(v.tenant, v.index, store.KindItems)
 	case !knownAbsent && sm.item(&v, op.Member) != nil:
 		res.MemberExisted = true
 		return
@@ -863,11 +864,11 @@ func (sm *machine) addItem(op *quipu.Op, v nameView, res *quipu.Result) {
 	sm.cache.setItem(sm.cache.setOf(e), op.Member, itemValue)
 	e.value++
 	e.revision = sm.meta.opNumber
-	res.Changed, res.Kind, res.Value, res.Revision = true, quipu.KindItems, quipu.Int(e.value), e.revision
+	res.Changed, res.Kind, res.Value, res.Revision = true, store.KindItems, quipu.Int(e.value), e.revision
 }
 
 // removeItem removes an item or a field.
-func (sm *machine) removeItem(op *quipu.Op, v nameView, res *quipu.Result) {
+func (sm *machine) removeItem(op *store.Op, v nameView, res *store.Result) {
 	if !v.exists || sm.item(&v, op.Member) == nil {
 		return
 	}
@@ -879,22 +880,22 @@ func (sm *machine) removeItem(op *quipu.Op, v nameView, res *quipu.Result) {
 	res.MemberExisted, res.Changed, res.Value, res.Revision = true, true, quipu.Int(e.value), e.revision
 	if e.value == 0 {
 		sm.removeName(v.tenant, v.index)
-		res.Kind, res.ExpireAt = quipu.KindNone, 0
+		res.Kind, res.ExpireAt = store.KindNone, 0
 	}
 }
 
 // isIDExpired reports whether op's request ID is too old to deduplicate. The age of an opaque key is
 // known only for KindImportID, which carries the time of the ID's first use.
-func (sm *machine) isIDExpired(op *quipu.Op) bool {
+func (sm *machine) isIDExpired(op *store.Op) bool {
 	id := op.ID()
 	if !id.IsUUIDv7 && op.Kind == store.KindImportID {
-		return store.NewReceipt(op, quipu.Result{}).Result.Now <= sm.meta.time-sm.meta.settings.RetentionMs
+		return store.NewReceipt(op, store.Result{}).Result.Now <= sm.meta.time-sm.meta.settings.RetentionMs
 	}
 	return id.IsUUIDv7 && id.Time() <= sm.meta.watermark
 }
 
 // recordID stores the request ID and result of an applied operation.
-func (sm *machine) recordID(op *quipu.Op, hash uint64, r *store.Receipt) {
+func (sm *machine) recordID(op *store.Op, hash uint64, r *store.Receipt) {
 	t := sm.writableTenant(op.Tenant)
 	generation := sm.meta.idGeneration
 	if r.Result.Now <= sm.meta.idGenerationStart && op.Kind == store.KindImportID {

@@ -5,8 +5,8 @@ import (
 	"math/rand/v2"
 	"testing"
 
-	"github.com/quipudb/quipu"
 	"github.com/quipudb/quipu/internal/ledger/pebblekv"
+	"github.com/quipudb/quipu/internal/store"
 )
 
 // BenchmarkFollowerApply measures the ledger's work for a batch proposed by another node: DecodeEntry,
@@ -16,11 +16,11 @@ func BenchmarkFollowerApply(b *testing.B) {
 		b.Run(fmt.Sprint(numNames), func(b *testing.B) {
 			const addsPerBatch = 3000
 			tl := newTestLedger(b, pebblekv.Options{TableBytes: 1 << 30})
-			var ops [addsPerBatch]quipu.Op
+			var ops [addsPerBatch]store.Op
 			// Create every name before measuring.
 			for i := 0; i < numNames; i += addsPerBatch {
 				for j := range ops {
-					ops[j] = op(quipu.KindAdd, fmt.Sprintf("key:%012d", (i+j)%numNames), 1)
+					ops[j] = op(store.KindAdd, fmt.Sprintf("key:%012d", (i+j)%numNames), 1)
 				}
 				tl.exec(ops[:]...)
 			}
@@ -54,10 +54,10 @@ func BenchmarkFollowerApply(b *testing.B) {
 func BenchmarkRestart(b *testing.B) {
 	const numNames, addsPerBatch, batches = 1_000_000, 2000, 150
 	tl := newTestLedger(b, pebblekv.Options{TableBytes: 32 << 20})
-	var ops [addsPerBatch]quipu.Op
+	var ops [addsPerBatch]store.Op
 	for i := 0; i < numNames; i += addsPerBatch {
 		for j := range ops {
-			ops[j] = op(quipu.KindAdd, fmt.Sprintf("key:%012d", i+j), 1)
+			ops[j] = op(store.KindAdd, fmt.Sprintf("key:%012d", i+j), 1)
 		}
 		tl.exec(ops[:]...)
 	}

@@ -7,18 +7,18 @@ import (
 	"testing"
 	"time"
 
-	"github.com/quipudb/quipu"
 	"github.com/quipudb/quipu/internal/ledger/pebblekv"
+	"github.com/quipudb/quipu/internal/store"
 )
 
 // BenchmarkCheckpoint measures a checkpoint after 400,000 random updates to a million counters.
 func BenchmarkCheckpoint(b *testing.B) {
 	const names, changes, batch = 1_000_000, 400_000, 10_000
 	tl := newTestLedger(b, pebblekv.Options{TableBytes: 32 << 20})
-	var ops [batch]quipu.Op
+	var ops [batch]store.Op
 	change := func(n int, name func(i int) int) {
 		for i := range n {
-			ops[i%batch] = op(quipu.KindAdd, fmt.Sprintf("k:%012d", name(i)), 1)
+			ops[i%batch] = op(store.KindAdd, fmt.Sprintf("k:%012d", name(i)), 1)
 			if i%batch == batch-1 {
 				tl.exec(ops[:]...)
 			}

@@ -5,7 +5,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/store"
 )
@@ -22,7 +22,7 @@ const maxDryRuns = 32
 
 // prefetchAfter is called after the evaluation of op has waited for the database. It reports whether it has prefetched the data
 // of the later calls, which it does at most once per round, and for at most limit.CallReadTime.
-func (f *fork) prefetchAfter(op *quipu.Op) bool {
+func (f *fork) prefetchAfter(op *store.Op) bool {
 	r := &f.round
 	evaluator, ok := r.evaluator.(store.DryRunner)
 	if !ok || r.prefetched || !evaluator.AllowsDryRun(&f.tx.call) {
@@ -49,7 +49,7 @@ func (f *fork) prefetchAfter(op *quipu.Op) bool {
 }
 
 // pendingCalls returns the calls that have not yet been replaced with their effects.
-func (r *round) pendingCalls() (calls []*quipu.Op) {
+func (r *round) pendingCalls() (calls []*store.Op) {
 	add := func(b *store.Batch) {
 		for i := range b.Records {
 			if op := &b.Records[i].Op; op.Kind == store.KindCall {
@@ -77,13 +77,13 @@ type dryRun struct {
 func (d dryRun) Now() int64 { return d.now }
 
 // Do implements store.Tx.
-func (d dryRun) Do(ops []quipu.Op, _ bool, results []quipu.Result) {
+func (d dryRun) Do(ops []store.Op, _ bool, results []store.Result) {
 	if err := d.do(ops, results); err != nil {
 		store.FailAll(results, err)
 	}
 }
 
-func (d dryRun) do(ops []quipu.Op, results []quipu.Result) error {
+func (d dryRun) do(ops []store.Op, results []store.Result) error {
 	if err := d.ctx.Err(); err != nil {
 		return err
 	}

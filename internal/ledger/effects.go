@@ -3,7 +3,7 @@ package ledger
 import (
 	"strings"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/naming"
 	"github.com/quipudb/quipu/internal/store"
@@ -19,7 +19,7 @@ import (
 // present only if the code is CodeOK.
 
 // isCall reports whether op is a call, before or after its evaluation.
-func isCall(op *quipu.Op) bool { return op.Kind == store.KindCall || op.Kind == store.KindEffects }
+func isCall(op *store.Op) bool { return op.Kind == store.KindCall || op.Kind == store.KindEffects }
 
 // effects is the outcome of a call.
 type effects struct {
@@ -33,7 +33,7 @@ func (fx *effects) append(dst []byte) []byte {
 }
 
 // effectsOf returns the effects in op, which alias its payload. A call that was not evaluated has CodeBusy.
-func effectsOf(op *quipu.Op) (fx effects, err error) {
+func effectsOf(op *store.Op) (fx effects, err error) {
 	if op.Kind != store.KindEffects || store.Payload(op) == "" {
 		return effects{code: quipu.CodeBusy}, nil
 	}
@@ -44,18 +44,18 @@ func effectsOf(op *quipu.Op) (fx effects, err error) {
 }
 
 // isAllowedInCall reports whether a procedure may run op.
-func isAllowedInCall(op *quipu.Op) bool {
-	return op.Kind.Accepts(quipu.ArgName) && op.ID().IsZero() && canStoreRecord(op, 1)
+func isAllowedInCall(op *store.Op) bool {
+	return op.Kind.Accepts(store.ArgName) && op.ID().IsZero() && canStoreRecord(op, 1)
 }
 
-func appendWrite(dst []byte, op *quipu.Op) []byte {
+func appendWrite(dst []byte, op *store.Op) []byte {
 	return appendRecord(dst, &store.Record{Op: *op, Times: 1}, false /* includeTenant */, 0)
 }
 
 // decodedWrite is reusable memory for one write of a call.
 type decodedWrite struct {
 	store.Record
-	options quipu.Options
+	options store.Options
 }
 
 // next decodes the next write from d. It returns false at the end or after an error.
@@ -63,8 +63,8 @@ func (w *decodedWrite) next(d *decoder, tenant string) bool {
 	if len(d.data) == 0 {
 		return false
 	}
-	kind, fields := quipu.Kind(d.byte()), d.byte()
-	w.Op = quipu.Op{Kind: kind, Tenant: tenant}
+	kind, fields := store.Kind(d.byte()), d.byte()
+	w.Op = store.Op{Kind: kind, Tenant: tenant}
 	if fields&(recordTenant|recordMaxNames|recordRuns) != 0 {
 		d.fail()
 	}
@@ -79,7 +79,7 @@ func (w *decodedWrite) next(d *decoder, tenant string) bool {
 }
 
 // expand calls do for each write of a call, or for op itself if it is not a call.
-func (w *decodedWrite) expand(op *quipu.Op, do func(*quipu.Op)) {
+func (w *decodedWrite) expand(op *store.Op, do func(*store.Op)) {
 	if !isCall(op) {
 		do(op)
 		return
@@ -91,7 +91,7 @@ func (w *decodedWrite) expand(op *quipu.Op, do func(*quipu.Op)) {
 }
 
 // canStoreEffects reports whether a KindEffects operation is well formed.
-func canStoreEffects(op *quipu.Op) bool {
+func canStoreEffects(op *store.Op) bool {
 	fx, err := effectsOf(op)
 	if err != nil || fx.code.Outcome() == quipu.Unknown || fx.code != quipu.CodeOK && len(fx.writes) > 0 {
 		return false
@@ -114,7 +114,7 @@ func (sm *machine) position(e *Entry) Position {
 // applyCall is like applyOnce for a call or its effects. In a fork, it evaluates the call.
 func (sm *machine) applyCall(r *store.Record, out *store.RecordResult) {
 	op := &r.Op
-	out.Result = quipu.Result{Now: sm.meta.time, Revision: sm.meta.opNumber}
+	out.Result = store.Result{Now: sm.meta.time, Revision: sm.meta.opNumber}
 	fx, _ := effectsOf(op) // DecodeEntry has validated them
 	if op.Kind == store.KindEffects && store.Payload(op) != "" && fx.code != quipu.CodeOK && fx.code != quipu.CodeAborted {
 		out.Code = fx.code // even for a retry, whose reply may not have fit
@@ -163,7 +163,7 @@ func (sm *machine) applyWrites(tenant string, writes []byte) bool {
 }
 
 // applyWrite applies sm.write, and adds it to the running checksum.
-func (sm *machine) applyWrite() quipu.Result {
+func (sm *machine) applyWrite() store.Result {
 	op := &sm.write.Op
 	res := store.RecordResult{Result: sm.applyOp(op, store.Hash(op.Tenant, op.Name))}
 	sm.updateChecksum(&sm.write.Record, &res)
@@ -171,10 +171,10 @@ func (sm *machine) applyWrite() quipu.Result {
 }
 
 // hasCallData is like hasOp for the names that a call declares, or for the writes in its effects.
-func (c *cache) hasCallData(op *quipu.Op, t *tenant, missing *missingKeys) bool {
+func (c *cache) hasCallData(op *store.Op, t *tenant, missing *missingKeys) bool {
 	all := true
 	if op.Kind == store.KindEffects {
-		c.write.expand(op, func(write *quipu.Op) { all = c.hasOp(write, store.Hash(t.name, write.Name), missing) && all })
+		c.write.expand(op, func(write *store.Op) { all = c.hasOp(write, store.Hash(t.name, write.Name), missing) && all })
 		return all
 	}
 	if len(store.Payload(op)) > limit.CallBytes || !c.call.Decode(store.Payload(op)) {

@@ -7,9 +7,8 @@ import (
 	"math"
 	"unsafe"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/ledger/kv"
-	"github.com/quipudb/quipu/internal/payload"
 	"github.com/quipudb/quipu/internal/store"
 )
 
@@ -198,10 +197,10 @@ func appendRecord(dst []byte, r *store.Record, includeTenant bool, maxNames int6
 	if r.Op.Member != "" {
 		fields |= recordMember
 	}
-	if r.Op.Value.Whole != 0 {
+	if r.Op.Value.Floor() != 0 {
 		fields |= recordValue
 	}
-	if r.Op.Value.Fraction != 0 {
+	if r.Op.Value.Fraction() != 0 {
 		fields |= recordFraction
 	}
 	if r.Times != 1 || len(r.ExtraRuns) > 0 {
@@ -225,10 +224,10 @@ func appendRecord(dst []byte, r *store.Record, includeTenant bool, maxNames int6
 		dst = store.AppendText(dst, r.Op.Member)
 	}
 	if fields&recordValue != 0 {
-		dst = binary.AppendVarint(dst, r.Op.Value.Whole)
+		dst = binary.AppendVarint(dst, r.Op.Value.Floor())
 	}
 	if fields&recordFraction != 0 {
-		dst = binary.AppendUvarint(dst, r.Op.Value.Fraction)
+		dst = binary.AppendUvarint(dst, r.Op.Value.Fraction())
 	}
 	if fields&recordRuns != 0 {
 		dst = binary.AppendUvarint(dst, uint64(r.Times))
@@ -443,10 +442,10 @@ func (d *decoder) batch(b *store.Batch) {
 	n := d.length()
 	tenant := ""
 	var maxNames decodedMaxNames
-	var options quipu.Options // reused; AddRecord makes a copy
+	var options store.Options // reused; AddRecord makes a copy
 	for i := 0; i < n && d.err == nil; i++ {
-		var op quipu.Op
-		op.Kind = quipu.Kind(d.byte())
+		var op store.Op
+		op.Kind = store.Kind(d.byte())
 		fields := d.byte()
 		if fields&recordTenant != 0 {
 			tenant = d.text()
@@ -484,7 +483,7 @@ func (d *decoder) batch(b *store.Batch) {
 }
 
 // record reads the part of a record from its name up to its options. fields holds the record's flags.
-func (d *decoder) record(op *quipu.Op, fields byte) (times uint32, runs []store.Run) {
+func (d *decoder) record(op *store.Op, fields byte) (times uint32, runs []store.Run) {
 	op.IntegerOnly, op.Name = fields&recordIntegerOnly != 0, d.text()
 	if fields&recordMember != 0 {
 		op.Member = d.text()
@@ -493,7 +492,7 @@ func (d *decoder) record(op *quipu.Op, fields byte) (times uint32, runs []store.
 		op.Value = quipu.Int(d.varint())
 	}
 	if fields&recordFraction != 0 {
-		op.Value.Fraction = d.fraction()
+		op.Value = quipu.NewDecimal(op.Value.Floor(), d.fraction())
 	}
 	times = 1
 	if fields&recordRuns != 0 {
@@ -508,15 +507,15 @@ func (d *decoder) record(op *quipu.Op, fields byte) (times uint32, runs []store.
 }
 
 // canStoreRecord reports whether a record of ops operations is valid and fits the storage format.
-func canStoreRecord(op *quipu.Op, ops uint64) bool {
-	needsName := op.Kind.Accepts(quipu.ArgName) || op.Kind == store.KindSweep
+func canStoreRecord(op *store.Op, ops uint64) bool {
+	needsName := op.Kind.Accepts(store.ArgName) || op.Kind == store.KindSweep
 	if !op.Kind.Valid() && !store.IsInternal(op.Kind) || op.Name == "" && needsName {
 		return false
 	}
 	if ops == 0 || ops > 1 && !store.IsPlainAdd(op) || ops > store.MaxCoalesced {
 		return false
 	}
-	if max(len(op.Tenant), len(op.Name), len(op.Member)) > maxTextBytes || !canStoreDecimal(&op.Value) {
+	if max(len(op.Tenant), len(op.Name), len(op.Member)) > maxTextBytes {
 		return false
 	}
 	if op.Kind == store.KindEffects && !canStoreEffects(op) {
@@ -524,12 +523,9 @@ func canStoreRecord(op *quipu.Op, ops uint64) bool {
 	}
 	o := op.Options
 	if o == nil {
-		return op.Kind != store.KindImportID && op.Kind != quipu.KindRename
+		return op.Kind != store.KindImportID && op.Kind != store.KindRename
 	}
-	if op.Kind == quipu.KindRename && o.NewName == "" || len(o.NewName) > maxTextBytes {
-		return false
-	}
-	if !canStoreDecimal(o.Lower) || !canStoreDecimal(o.Upper) {
+	if op.Kind == store.KindRename && o.NewName == "" || len(o.NewName) > maxTextBytes {
 		return false
 	}
 	id := op.ID()
@@ -538,8 +534,6 @@ func canStoreRecord(op *quipu.Op, ops uint64) bool {
 	}
 	return len(id.Key) <= maxIDKeyBytes && (!id.IsUUIDv7 || len(id.Key) == kv.UUIDBytes)
 }
-
-func canStoreDecimal(d *quipu.Decimal) bool { return d == nil || d.Fraction < quipu.FractionScale }
 
 // CanStore reports whether every record of b is valid and fits the storage format. Other batches must
 // not be proposed, because no member could decode them.
@@ -562,18 +556,18 @@ func (d *decoder) times() uint32 {
 	return uint32(n)
 }
 
-func (d *decoder) precondition() quipu.Precondition {
-	p := quipu.Precondition{Kind: quipu.PreconditionKind(d.byte())}
+func (d *decoder) precondition() store.Precondition {
+	p := store.Precondition{Kind: store.PreconditionKind(d.byte())}
 	p.Revision = d.uvarint()
-	if p.Kind > quipu.IfItemAbsent {
+	if p.Kind > store.IfItemAbsent {
 		d.fail()
 	}
 	return p
 }
 
 // options decodes the format of store.AppendOptions into o.
-func (d *decoder) options(o *quipu.Options) {
-	*o = quipu.Options{}
+func (d *decoder) options(o *store.Options) {
+	*o = store.Options{}
 	b := d.take(2)
 	if b == nil {
 		return
@@ -585,20 +579,20 @@ func (d *decoder) options(o *quipu.Options) {
 		o.ID.IsUUIDv7 = fields&store.OptionUUIDv7 != 0
 	}
 	if fields&store.OptionLower != 0 {
-		o.Lower = &quipu.Decimal{Whole: d.varint(), Fraction: d.fraction()}
+		o.Lower = new(quipu.NewDecimal(d.varint(), d.fraction()))
 	}
 	if fields&store.OptionUpper != 0 {
-		o.Upper = &quipu.Decimal{Whole: d.varint(), Fraction: d.fraction()}
+		o.Upper = new(quipu.NewDecimal(d.varint(), d.fraction()))
 	}
 	o.Saturate = fields&store.OptionSaturate != 0
 	o.Clamp = fields&store.OptionClamp != 0
 	if fields&store.OptionExpiry != 0 {
 		bits := d.byte()
-		o.Expiry = quipu.Expiry{
-			Mode: quipu.ExpiryMode(bits & 3), Cond: quipu.ExpiryCond(bits >> 2 & 7),
+		o.Expiry = store.Expiry{
+			Mode: store.ExpiryMode(bits & 3), Cond: store.ExpiryCond(bits >> 2 & 7),
 			Absolute: bits&(1<<6) != 0, RequireExistingExpiry: bits&(1<<7) != 0, Ms: d.varint(),
 		}
-		if o.Expiry.Mode > quipu.ExpiryRemove || o.Expiry.Cond > quipu.ExpiryIfSooner {
+		if o.Expiry.Mode > store.ExpiryRemove || o.Expiry.Cond > store.ExpiryIfSooner {
 			d.fail()
 		}
 	}
@@ -609,16 +603,16 @@ func (d *decoder) options(o *quipu.Options) {
 		o.NewName = d.text()
 	}
 	if fields&store.OptionPayload != 0 {
-		*payload.Of(o) = payload.Data{Encoded: d.text(), Fingerprint: d.uvarint()}
+		o.Payload, o.Fingerprint = d.text(), d.uvarint()
 	}
 	o.Replace = fields&store.OptionReplace != 0
 	switch {
 	case fields&store.OptionRequireCounter != 0:
-		o.RequireKind = quipu.KindCounter
+		o.RequireKind = store.KindCounter
 	case fields&store.OptionRequireItems != 0:
-		o.RequireKind = quipu.KindItems
+		o.RequireKind = store.KindItems
 	case fields&store.OptionRequireHash != 0:
-		o.RequireKind = quipu.KindHash
+		o.RequireKind = store.KindHash
 	}
 }
 

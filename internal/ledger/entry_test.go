@@ -9,7 +9,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/ledger/model"
 	"github.com/quipudb/quipu/internal/ledger/pebblekv"
 	"github.com/quipudb/quipu/internal/limit"
@@ -18,17 +18,17 @@ import (
 )
 
 // largestOp has every option, with the longest encoding of each.
-var largestOp = withFraction(op(quipu.KindAdd, longestName, math.MinInt64, quipu.Options{
-	ID:    quipu.RequestID{Key: strings.Repeat("k", maxIDKeyBytes), Ordinal: math.MaxUint32},
+var largestOp = withFraction(op(store.KindAdd, longestName, math.MinInt64, store.Options{
+	ID:    store.RequestID{Key: strings.Repeat("k", maxIDKeyBytes), Ordinal: math.MaxUint32},
 	Lower: &smallest, Upper: &largest, NewName: strings.Repeat("n", quipu.MaxNameBytes),
-	Expiry: quipu.Expiry{Mode: quipu.ExpirySet, Ms: math.MaxInt64}, If: quipu.Precondition{Kind: quipu.IfAbsent, Revision: math.MaxUint64},
-}), largest.Fraction)
+	Expiry: store.Expiry{Mode: store.ExpirySet, Ms: math.MaxInt64}, If: store.Precondition{Kind: store.IfAbsent, Revision: math.MaxUint64},
+}), largest.Fraction())
 
 // These values have the longest encodings.
 var (
 	longestName = naming.HiddenPrefix + strings.Repeat("n", naming.MaxHiddenBytes-1)
-	smallest    = quipu.Decimal{Whole: math.MinInt64, Fraction: quipu.FractionScale - 1}
-	largest     = quipu.Decimal{Whole: math.MaxInt64, Fraction: quipu.FractionScale - 1}
+	smallest    = quipu.NewDecimal(math.MinInt64, quipu.FractionScale-1)
+	largest     = quipu.NewDecimal(math.MaxInt64, quipu.FractionScale-1)
 )
 
 func TestMaxEncodedOpSize(t *testing.T) {
@@ -43,7 +43,7 @@ func TestMaxEncodedOpSize(t *testing.T) {
 // FuzzDecodeResults checks that DecodeResults never panics, and that accepted results are valid and survive a round
 // trip, both in a batch and in a stored request ID.
 func FuzzDecodeResults(f *testing.F) {
-	seed := []store.RecordResult{{}, {Reply: ":1\r\n"}, {Result: quipu.Result{Old: quipu.Decimal{Fraction: 1}}}, {Result: quipu.Result{
+	seed := []store.RecordResult{{}, {Reply: ":1\r\n"}, {Result: store.Result{Old: quipu.NewDecimal(0, 1)}}, {Result: store.Result{
 		Code: quipu.CodeNotInteger, Value: smallest, Old: largest, Revision: 1 << 63,
 		MemberExisted: true, ExpireAt: math.MaxInt64, Now: math.MaxInt64,
 	}}}
@@ -64,7 +64,7 @@ func FuzzDecodeResults(f *testing.F) {
 			value := appendIDValue(nil, &want, 0)
 			got, err := decodeIDValue(value, 0)
 			if err != nil || got != want || len(value)-len(want.Reply) > maxIDValueBytes ||
-				max(r.Value.Fraction, r.Old.Fraction) >= quipu.FractionScale {
+				max(r.Value.Fraction(), r.Old.Fraction()) >= quipu.FractionScale {
 				t.Fatalf("receipt of %d bytes: got %+v, %v; want %+v with valid fractions", len(value), got, err, want)
 			}
 		}
@@ -78,14 +78,14 @@ func seedEntries(f *testing.F) {
 		a, _ := h.randomBatch()
 		f.Add(AppendEntry(nil, &Entry{Type: EntryBatch, Timestamp: 5, Sequence: 7, Batch: a}))
 	}
-	f.Add(AppendEntry(nil, &Entry{Type: EntryBatch, Batch: batchOf(largestOp, op(quipu.KindAdd, largestOp.Name, 1))}))
-	calls := batchOf(callOp("input", "x"), effectsOp(quipu.CodeOK, op(quipu.KindAdd, "x", 1), itemOp(quipu.KindAddItem, "s", "i")))
+	f.Add(AppendEntry(nil, &Entry{Type: EntryBatch, Batch: batchOf(largestOp, op(store.KindAdd, largestOp.Name, 1))}))
+	calls := batchOf(callOp("input", "x"), effectsOp(quipu.CodeOK, op(store.KindAdd, "x", 1), itemOp(store.KindAddItem, "s", "i")))
 	f.Add(AppendEntry(nil, &Entry{Type: EntryBatch, Batch: calls, Evaluated: Position{4, 1, 7}}))
 	f.Add(AppendEntry(nil, &Entry{Type: EntryBegin, Node: "n", Member: Member{ID: 3, Peer: "a:1"}, KnownIncarnations: [][16]byte{{1}, {2}}}))
 	change := MembershipChange{Add: []Member{{ID: 4, Name: "m"}}, Remove: []Removal{{ID: 3, Permanent: true}}}
 	f.Add(AppendEntry(nil, &Entry{Type: EntryMembers, Change: change}))
 	f.Add(AppendEntry(nil, &Entry{Type: EntryVersion, Version: MaxVersion + 1}))
-	f.Add(AppendEntry(nil, &Entry{Type: EntryBatch, Batch: batchOf(op(quipu.KindAdd, "", 1))}))
+	f.Add(AppendEntry(nil, &Entry{Type: EntryBatch, Batch: batchOf(op(store.KindAdd, "", 1))}))
 	f.Add(AppendEntry(nil, &Entry{Type: EntryRewind, Timestamp: 9, Rewind: 5}))
 	f.Add(AppendEntry(nil, &Entry{Type: EntrySettings, Settings: Settings{1, 2}}))
 	h.ledger.Close()
@@ -120,7 +120,7 @@ func FuzzApplyEntry(f *testing.F) {
 			return
 		}
 		tl := newTestLedger(t, pebblekv.Options{})
-		tl.exec(op(quipu.KindGet, "x", 0))
+		tl.exec(op(store.KindGet, "x", 0))
 		e.Index, e.Term = 4, 1 // after newTestLedger's two log entries and the batch above
 		e.Incarnation, e.Sequence, e.Evaluated = testIncarnation, 2, Position{}
 		if _, err := tl.Apply(&e); errors.Is(err, errVersion) {
@@ -134,7 +134,7 @@ func FuzzApplyEntry(f *testing.F) {
 			got := append([]store.RecordResult(nil), e.Batch.Results...)
 			reference := model.New(model.Settings{RetentionMs: testRetentionMs, MaxClockSkewMs: 5_000})
 			reference.Begin(testStartTime, "n", e.Incarnation)
-			reference.Apply(testStartTime, e.Incarnation, 1, batchOf(op(quipu.KindGet, "x", 0)))
+			reference.Apply(testStartTime, e.Incarnation, 1, batchOf(op(store.KindGet, "x", 0)))
 			reference.Apply(e.Timestamp, e.Incarnation, 2, e.Batch)
 			for i := range got {
 				if !reflect.DeepEqual(got[i], e.Batch.Results[i]) {
@@ -151,24 +151,24 @@ func FuzzApplyEntry(f *testing.F) {
 // TestDecodeRejectsInvalidEntries checks that DecodeEntry rejects entries that cannot be stored or
 // have no defined meaning.
 func TestDecodeRejectsInvalidEntries(t *testing.T) {
-	record := func(op quipu.Op, times uint32, runs ...store.Run) *Entry {
+	record := func(op store.Op, times uint32, runs ...store.Run) *Entry {
 		b := new(store.Batch)
 		b.Reset()
 		b.AddRecord(&op, 0, times, runs)
 		return &Entry{Type: EntryBatch, Batch: b}
 	}
-	add := op(quipu.KindAdd, "x", 1)
-	addWithID := func(key string) quipu.Op {
-		return op(quipu.KindAdd, "x", 1, quipu.Options{ID: quipu.RequestID{Key: key}})
+	add := op(store.KindAdd, "x", 1)
+	addWithID := func(key string) store.Op {
+		return op(store.KindAdd, "x", 1, store.Options{ID: store.RequestID{Key: key}})
 	}
 	for name, e := range map[string]*Entry{
-		"coalesced deletes":      record(op(quipu.KindDelete, "x", 0), 2),
+		"coalesced deletes":      record(op(store.KindDelete, "x", 0), 2),
 		"coalesced adds with ID": record(addWithID("k"), 2),
 		"too many adds":          record(add, store.MaxCoalesced, store.Run{Delta: 1, Times: 1}),
 		"empty run":              record(add, 1, store.Run{Delta: 1}),
-		"empty name":             record(op(quipu.KindAdd, "", 1), 1),
-		"empty new name":         record(op(quipu.KindRename, "x", 0), 1),
-		"name too long":          record(op(quipu.KindAdd, strings.Repeat("x", 1<<16), 1), 1),
+		"empty name":             record(op(store.KindAdd, "", 1), 1),
+		"empty new name":         record(op(store.KindRename, "x", 0), 1),
+		"name too long":          record(op(store.KindAdd, strings.Repeat("x", 1<<16), 1), 1),
 		"request ID too long":    record(addWithID(strings.Repeat("k", 256)), 1),
 		"fraction too large":     record(withFraction(add, quipu.FractionScale), 1),
 		"coalesced fractions":    record(withFraction(add, 1), 2),
@@ -176,7 +176,7 @@ func TestDecodeRejectsInvalidEntries(t *testing.T) {
 		"writes of aborted call": record(effectsOp(quipu.CodeAborted, add), 1),
 		"unknown call outcome":   record(effectsOp(quipu.CodeUnknown), 1),
 		"nested effects":         record(effectsOp(quipu.CodeOK, effectsOp(quipu.CodeOK, add)), 1),
-		"drop in effects":        record(effectsOp(quipu.CodeOK, op(quipu.KindDropAll, "x", 0)), 1),
+		"drop in effects":        record(effectsOp(quipu.CodeOK, op(store.KindDropAll, "x", 0)), 1),
 		"ID in effects":          record(effectsOp(quipu.CodeOK, addWithID("k")), 1),
 		"zero retention":         {Type: EntrySettings},
 		"negative timestamp":     {Type: EntryTime, Timestamp: -1},

@@ -7,7 +7,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/reuse"
 	"github.com/quipudb/quipu/internal/store"
@@ -143,7 +143,7 @@ func (r *round) allowanceOf(tenant string) *allowance {
 }
 
 // overflowCode returns the code for a call whose effects do not fit in the round. Deferring helps only if other calls took the space.
-func (r *round) overflowCode(call *quipu.Op) quipu.Code {
+func (r *round) overflowCode(call *store.Op) quipu.Code {
 	if store.IsDeferrable(store.Payload(call)) && r.spareBytes < r.maxBytes {
 		return store.CodeDeferred
 	}
@@ -223,7 +223,7 @@ func (f *fork) removeCalls() {
 const effectsHeaderBytes = 1 + binary.MaxVarintLen32
 
 // reservedBytes returns the part of Batch.Bytes that a call leaves for its writes and reply.
-func reservedBytes(call *quipu.Op) int {
+func reservedBytes(call *store.Op) int {
 	asEffects := *call
 	asEffects.Kind = store.KindEffects
 	fixedBytes := store.MaxEncodedOpSize(&asEffects) - len(store.Payload(call)) + effectsHeaderBytes
@@ -231,7 +231,7 @@ func reservedBytes(call *quipu.Op) int {
 }
 
 // replace turns a call of the current batch into a KindEffects record, whose writes and reply cost the given Batch.Bytes.
-func (f *fork) replace(op *quipu.Op, encoded string, bytes int) {
+func (f *fork) replace(op *store.Op, encoded string, bytes int) {
 	growth := bytes - reservedBytes(op)
 	f.round.spareBytes -= growth
 	f.round.allowanceOf(op.Tenant).bytes += growth
@@ -242,7 +242,7 @@ func (f *fork) replace(op *quipu.Op, encoded string, bytes int) {
 }
 
 // evaluate runs a call, and replaces it with its effects.
-func (f *fork) evaluate(op *quipu.Op) (fx effects) {
+func (f *fork) evaluate(op *store.Op) (fx effects) {
 	r, bytes := &f.round, 0
 	allowance, start := r.allowanceOf(op.Tenant), r.now()
 	switch {
@@ -272,7 +272,7 @@ func (f *fork) evaluate(op *quipu.Op) (fx effects) {
 
 // admitReplay replaces a call that is a retry, and reports whether it may return the stored reply. The reply counts toward
 // Batch.Bytes, because it is stored again with the batch's results.
-func (f *fork) admitReplay(op *quipu.Op, stored *store.Receipt) bool {
+func (f *fork) admitReplay(op *store.Op, stored *store.Receipt) bool {
 	if len(stored.Reply) > reservedBytes(op)+f.round.spareBytes {
 		code, allowance := f.round.overflowCode(op), f.round.allowanceOf(op.Tenant)
 		allowance.ended = allowance.ended || code == store.CodeDeferred

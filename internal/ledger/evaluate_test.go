@@ -13,7 +13,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/store"
 	"github.com/quipudb/quipu/internal/testutil/mutant"
@@ -28,15 +28,15 @@ func (p procedures) Evaluate(dst []byte, _ string, call *store.Call, tx store.Tx
 }
 
 // do runs one operation of a procedure.
-func do(tx store.Tx, o quipu.Op) quipu.Result {
-	results := make([]quipu.Result, 1)
-	tx.Do([]quipu.Op{o}, false /* allOrNothing */, results)
+func do(tx store.Tx, o store.Op) store.Result {
+	results := make([]store.Result, 1)
+	tx.Do([]store.Op{o}, false /* allOrNothing */, results)
 	return results[0]
 }
 
 // increment adds 1 to the counter n, and replies with its value.
 func increment(tx store.Tx) (reply string, commit bool) {
-	return fmt.Sprint(do(tx, op(quipu.KindAdd, "n", 1)).Value.Whole), true
+	return fmt.Sprint(do(tx, op(store.KindAdd, "n", 1)).Value.Floor()), true
 }
 
 // incrementThen returns a procedure that calls increment and then next, which returns the reply.
@@ -51,7 +51,7 @@ func replyOf(bytes int) func(store.Tx) (string, bool) {
 	return incrementThen(func(store.Tx) string { return strings.Repeat("r", bytes) })
 }
 
-func callOp(input string, names ...string) quipu.Op {
+func callOp(input string, names ...string) store.Op {
 	call := store.Call{Names: names, Input: input}
 	o := internalOp(store.KindCall, "", string(call.Append(nil)))
 	if len(names) > 0 {
@@ -60,13 +60,13 @@ func callOp(input string, names ...string) quipu.Op {
 	return o
 }
 
-func withKey(o quipu.Op, key string) quipu.Op {
+func withKey(o store.Op, key string) store.Op {
 	options := *cmp.Or(o.Options, &noOptions)
-	options.ID, o.Options = quipu.RequestID{Key: key}, &options
+	options.ID, o.Options = store.RequestID{Key: key}, &options
 	return o
 }
 
-func effectsOp(code quipu.Code, writes ...quipu.Op) quipu.Op {
+func effectsOp(code quipu.Code, writes ...store.Op) store.Op {
 	fx := effects{code: code, reply: "reply"}
 	for i := range writes {
 		fx.writes = appendWrite(fx.writes, &writes[i])
@@ -91,7 +91,7 @@ func newCallLedger(t testing.TB, p store.Evaluator) *callLedger {
 }
 
 // entry returns a batch for the log position that is n entries after the next one.
-func (cl *callLedger) entry(n uint64, ops ...quipu.Op) *Entry {
+func (cl *callLedger) entry(n uint64, ops ...store.Op) *Entry {
 	return &Entry{
 		Index: cl.meta.index + 1 + n, Term: 1, Type: EntryBatch, Timestamp: testStartTime, Incarnation: testIncarnation,
 		Sequence: cl.meta.incarnations[testIncarnation].lastSequence + 1 + n, Batch: batchOf(ops...),
@@ -126,7 +126,7 @@ func (cl *callLedger) apply(e *Entry) store.ApplyStatus {
 }
 
 // expect evaluates and applies one batch. want holds each operation's code, followed by its reply if that is short.
-func (cl *callLedger) expect(want string, ops ...quipu.Op) []store.RecordResult {
+func (cl *callLedger) expect(want string, ops ...store.Op) []store.RecordResult {
 	cl.t.Helper()
 	e := cl.entry(0, ops...)
 	cl.evaluate(e)
@@ -165,7 +165,7 @@ func TestFailedCalls(t *testing.T) {
 		"increment": increment, "long reply": replyOf(limit.StoredReplyBytes + 1), "huge reply": replyOf(limit.EffectsBytes),
 		"panic": incrementThen(func(store.Tx) string { panic("injected") }),
 		"endless writes": incrementThen(func(tx store.Tx) string {
-			for do(tx, op(quipu.KindAdd, "n", 1)).Code == quipu.CodeOK {
+			for do(tx, op(store.KindAdd, "n", 1)).Code == quipu.CodeOK {
 			}
 			return "ignored"
 		}),
@@ -173,7 +173,7 @@ func TestFailedCalls(t *testing.T) {
 	malformed := callOp("increment")
 	store.SetPayload(&malformed, "\x7f")
 	for name, tc := range map[string]struct {
-		call quipu.Op
+		call store.Op
 		want string
 	}{
 		"panic":               {callOp("panic"), "invalid"},
@@ -195,7 +195,7 @@ func TestCallsThatAreNotEvaluated(t *testing.T) {
 	call := callOp("increment", "n")
 	cl.expectApplied("busy", cl.entry(0, call)) // without Evaluate
 
-	atomic := cl.entry(0, op(quipu.KindAdd, "n", 1), call)
+	atomic := cl.entry(0, op(store.KindAdd, "n", 1), call)
 	atomic.Batch.AddGroup(store.Group{Count: 2, AllOrNothing: true})
 	cl.evaluate(atomic)
 	cl.expectApplied("aborted, invalid", atomic)
@@ -225,11 +225,11 @@ func TestCallsThatAreNotEvaluated(t *testing.T) {
 
 // TestOperationsThatCallsCannotRun checks that a procedure cannot produce an entry that is malformed or leaves its tenant.
 func TestOperationsThatCallsCannotRun(t *testing.T) {
-	otherTenant := op(quipu.KindAdd, "n", 1)
+	otherTenant := op(store.KindAdd, "n", 1)
 	otherTenant.Tenant = "other"
-	for i, o := range []quipu.Op{
-		otherTenant, withKey(op(quipu.KindAdd, "n", 1), "k"), op(quipu.KindDropAll, "n", 0), op(quipu.KindAdd, "", 1), callOp("run", "n"),
-		op(quipu.KindGet, strings.Repeat("n", 1<<16), 0), op(quipu.KindAdd, "n", 1, quipu.Options{If: quipu.Precondition{Kind: 99}}),
+	for i, o := range []store.Op{
+		otherTenant, withKey(op(store.KindAdd, "n", 1), "k"), op(store.KindDropAll, "n", 0), op(store.KindAdd, "", 1), callOp("run", "n"),
+		op(store.KindGet, strings.Repeat("n", 1<<16), 0), op(store.KindAdd, "n", 1, store.Options{If: store.Precondition{Kind: 99}}),
 	} {
 		t.Run(strconv.Itoa(i), func(t *testing.T) {
 			cl := newCallLedger(t, procedures{"run": incrementThen(func(tx store.Tx) string { return do(tx, o).Code.String() })})
@@ -246,10 +246,10 @@ func TestAbortedCallInNewTenant(t *testing.T) {
 			return "", false
 		},
 		"create": func(tx store.Tx) (string, bool) {
-			return do(tx, op(quipu.KindAdd, "n", 1, quipu.Options{If: quipu.Precondition{Kind: quipu.IfAbsent, Revision: 1}})).Code.String(), true
+			return do(tx, op(store.KindAdd, "n", 1, store.Options{If: store.Precondition{Kind: store.IfAbsent, Revision: 1}})).Code.String(), true
 		},
 	}
-	abort, dropAll, create := callOp("abort"), quipu.Op{Kind: quipu.KindDropAll}, callOp("create")
+	abort, dropAll, create := callOp("abort"), store.Op{Kind: store.KindDropAll}, callOp("create")
 	newCallLedger(t, procs).expect("aborted, ok ok", abort, create)
 	newCallLedger(t, procs).expect("aborted, ok, ok precondition-failed", abort, dropAll, create)
 }
@@ -265,12 +265,12 @@ func TestEvaluatedEntryAtAnotherPosition(t *testing.T) {
 		"term":      func(_ *callLedger, _, second *Entry) { second.Term++ },
 		"timestamp": func(_ *callLedger, _, second *Entry) { second.Timestamp++ },
 		"predecessor": func(_ *callLedger, first, _ *Entry) {
-			first.Batch = batchOf(op(quipu.KindAdd, "n", 1), op(quipu.KindGet, "n", 0))
+			first.Batch = batchOf(op(store.KindAdd, "n", 1), op(store.KindGet, "n", 0))
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			cl := newCallLedger(t, procedures{"increment": increment})
-			first, second := cl.entry(0, op(quipu.KindAdd, "n", 1)), cl.entry(1, callOp("increment"))
+			first, second := cl.entry(0, op(store.KindAdd, "n", 1)), cl.entry(1, callOp("increment"))
 			cl.evaluate(first, second)
 			move(cl, first, second)
 			late := *second
@@ -290,7 +290,7 @@ func TestEvaluatedEntryAtAnotherPosition(t *testing.T) {
 
 func TestEffectsApplyAtomically(t *testing.T) {
 	cl := newCallLedger(t, procedures{"increment": increment})
-	cl.expectApplied("busy", cl.entry(0, effectsOp(quipu.CodeOK, op(quipu.KindAdd, "n", 1), itemOp(quipu.KindAddItem, "n", "i"))))
+	cl.expectApplied("busy", cl.entry(0, effectsOp(quipu.CodeOK, op(store.KindAdd, "n", 1), itemOp(store.KindAddItem, "n", "i"))))
 	cl.expect("ok 1", callOp("increment"))
 }
 
@@ -320,9 +320,9 @@ func hundredNames() (names []string) {
 // newColdLedger returns a ledger whose cache is empty, and whose storage holds the counters n and m0 to m99.
 func newColdLedger(t *testing.T, p procedures) *callLedger {
 	cl := newCallLedger(t, p)
-	ops := []quipu.Op{op(quipu.KindSet, "n", 0)}
+	ops := []store.Op{op(store.KindSet, "n", 0)}
 	for _, name := range hundredNames() {
-		ops = append(ops, op(quipu.KindSet, name, 1))
+		ops = append(ops, op(store.KindSet, name, 1))
 	}
 	cl.apply(cl.entry(0, ops...))
 	cl.restart()
@@ -334,7 +334,7 @@ func readCounters(tx store.Tx) (sum string) {
 	defer func() { _ = recover() }()
 	total := int64(0)
 	for _, name := range hundredNames() {
-		total += do(tx, op(quipu.KindGet, name, 0)).Value.Whole
+		total += do(tx, op(store.KindGet, name, 0)).Value.Floor()
 	}
 	return fmt.Sprint(total)
 }
@@ -348,10 +348,10 @@ func TestEvaluateReadsDeclaredNamesTogether(t *testing.T) {
 	}
 
 	cl.restart()
-	if err := cl.Load(t.Context(), []quipu.Op{callOp("sum", "n")}); err != nil || cl.Resident([]quipu.Op{call}, nil, nil) {
+	if err := cl.Load(t.Context(), []store.Op{callOp("sum", "n")}); err != nil || cl.Resident([]store.Op{call}, nil, nil) {
 		t.Errorf("Load of one name: got error %v or a resident call, want neither", err)
 	}
-	if err := cl.Load(t.Context(), []quipu.Op{call}); err != nil || !cl.Resident([]quipu.Op{call}, nil, nil) {
+	if err := cl.Load(t.Context(), []store.Op{call}); err != nil || !cl.Resident([]store.Op{call}, nil, nil) {
 		t.Errorf("Load of the call: got error %v or a call that is not resident, want neither", err)
 	}
 }
@@ -386,7 +386,7 @@ func TestEvaluateTimeLimits(t *testing.T) {
 		}
 		cl.expect("busy, ok 1", callOp("sum", "n"), callOp("increment", "n"))
 		cl.expect("ok 100", callOp("sum", "n")) // the first attempt has cached most of the names
-		cl.expect("ok, ok, busy", slices.Repeat([]quipu.Op{callOp("slow", "n")}, 3)...)
+		cl.expect("ok, ok, busy", slices.Repeat([]store.Op{callOp("slow", "n")}, 3)...)
 		cl.expect("ok 5", callOp("increment", "n"))
 	})
 }
@@ -396,10 +396,10 @@ func TestListingRemovedItemsIsBounded(t *testing.T) {
 	const removed = 1000
 	churn := func(tx store.Tx) string {
 		for i := range removed + 1 {
-			do(tx, quipu.Op{Kind: quipu.KindAddItem, Tenant: quipu.DefaultTenant, Name: "s", Member: strconv.Itoa(i)})
+			do(tx, store.Op{Kind: store.KindAddItem, Tenant: quipu.DefaultTenant, Name: "s", Member: strconv.Itoa(i)})
 		}
 		for i := range removed {
-			do(tx, quipu.Op{Kind: quipu.KindRemoveItem, Tenant: quipu.DefaultTenant, Name: "s", Member: strconv.Itoa(i)})
+			do(tx, store.Op{Kind: store.KindRemoveItem, Tenant: quipu.DefaultTenant, Name: "s", Member: strconv.Itoa(i)})
 		}
 		return ""
 	}
@@ -423,12 +423,12 @@ func TestListingRemovedItemsIsBounded(t *testing.T) {
 
 // TestEvaluateAllowances checks that a tenant's slow or large calls wait for the next round, and do not affect other tenants.
 func TestEvaluateAllowances(t *testing.T) {
-	deferrable := func(input string) quipu.Op {
+	deferrable := func(input string) store.Op {
 		o := callOp(input, "n")
 		store.SetPayload(&o, string((&store.Call{Names: []string{"n"}, Input: input, Deferrable: true}).Append(nil)))
 		return o
 	}
-	of := func(tenant string, o quipu.Op) quipu.Op {
+	of := func(tenant string, o store.Op) store.Op {
 		o.Tenant = tenant
 		return o
 	}
@@ -443,7 +443,7 @@ func TestEvaluateAllowances(t *testing.T) {
 			"increment": increment, "quick": takes(0, 0), "slow": takes(limit.TenantTimeSlice*2/3, 0),
 			"stuck": takes(limit.TenantEvaluationTime*2/3, 0), "large": takes(0, 200<<10),
 		})
-		expect := func(want string, ops ...quipu.Op) {
+		expect := func(want string, ops ...store.Op) {
 			t.Helper()
 			cl.expect(strings.ReplaceAll(want, "deferred", store.CodeDeferred.String()), ops...)
 		}
@@ -452,7 +452,7 @@ func TestEvaluateAllowances(t *testing.T) {
 		expect("ok, deferred, ok, deferred, deferred, ok",
 			large, add, of("b", large), of("c", large), of("c", deferrable("quick")), of("d", deferrable("quick")))
 		expect("ok, ok, busy, ok, ok, busy", stuck, stuck, stuck, of("b", stuck), of("b", stuck), of("c", stuck))
-		for _, call := range []quipu.Op{slow, large} { // an earlier batch must not take the whole allowance
+		for _, call := range []store.Op{slow, large} { // an earlier batch must not take the whole allowance
 			round := []*Entry{cl.entry(0, call, call), cl.entry(1, call, call)}
 			cl.evaluate(round...)
 			for _, e := range round {
@@ -490,7 +490,7 @@ func TestEvaluateDuringCheckpoints(t *testing.T) {
 func TestRepliesSurviveRestartAndMigration(t *testing.T) {
 	p := procedures{"large": replyOf(limit.StoredReplyBytes)}
 	source, target := newCallLedger(t, p), newCallLedger(t, p)
-	var calls []quipu.Op
+	var calls []store.Op
 	for i := range 100 {
 		calls = append(calls, withKey(callOp("large", "n"), strconv.Itoa(i)))
 	}
@@ -520,24 +520,24 @@ func TestRepliesSurviveRestartAndMigration(t *testing.T) {
 			t.Fatalf("got a reply of %d bytes, want %d", len(r.Reply), limit.StoredReplyBytes)
 		}
 	}
-	if res := target.expect("ok", op(quipu.KindGet, "n", 0))[0]; res.Existed || len(duplicate.Batch.Results) != len(calls) {
+	if res := target.expect("ok", op(store.KindGet, "n", 0))[0]; res.Existed || len(duplicate.Batch.Results) != len(calls) {
 		t.Errorf("got the target's counter %+v and %d cached results, want no counter and %d", res, len(duplicate.Batch.Results), len(calls))
 	}
 }
 
 // rateLimiter is a store.Evaluator that increments a call's name, and gives a new counter an expiry. It does not allocate.
 type rateLimiter struct {
-	ops     [1]quipu.Op
-	results [1]quipu.Result
-	expiry  quipu.Options
+	ops     [1]store.Op
+	results [1]store.Result
+	expiry  store.Options
 }
 
 func (r *rateLimiter) Evaluate(dst []byte, tenant string, call *store.Call, tx store.Tx) ([]byte, bool) {
-	r.ops[0] = quipu.Op{Kind: quipu.KindAdd, Tenant: tenant, Name: call.Names[0], Value: quipu.Int(1), IntegerOnly: true}
+	r.ops[0] = store.Op{Kind: store.KindAdd, Tenant: tenant, Name: call.Names[0], Value: quipu.Int(1), IntegerOnly: true}
 	tx.Do(r.ops[:], false /* allOrNothing */, r.results[:])
-	value := r.results[0].Value.Whole
+	value := r.results[0].Value.Floor()
 	if value == 1 {
-		r.ops[0] = quipu.Op{Kind: quipu.KindExpire, Tenant: tenant, Name: call.Names[0], Options: &r.expiry}
+		r.ops[0] = store.Op{Kind: store.KindExpire, Tenant: tenant, Name: call.Names[0], Options: &r.expiry}
 		tx.Do(r.ops[:], false /* allOrNothing */, r.results[:])
 	}
 	return strconv.AppendInt(dst, value, 10), true
@@ -547,10 +547,10 @@ func (r *rateLimiter) Evaluate(dst []byte, tenant string, call *store.Call, tx s
 func BenchmarkEvaluate(b *testing.B) {
 	for _, tc := range []struct{ calls, names int }{{1, 1}, {800, 1}, {800, 100_000}} {
 		b.Run(fmt.Sprintf("calls=%d/names=%d", tc.calls, tc.names), func(b *testing.B) {
-			cl := newCallLedger(b, &rateLimiter{expiry: quipu.Options{Expiry: quipu.Expiry{Mode: quipu.ExpirySet, Ms: 60_000}}})
+			cl := newCallLedger(b, &rateLimiter{expiry: store.Options{Expiry: store.Expiry{Mode: store.ExpirySet, Ms: 60_000}}})
 			batches := make([]*store.Batch, max(tc.names/tc.calls, 1))
 			for i := range batches {
-				ops := make([]quipu.Op, tc.calls)
+				ops := make([]store.Op, tc.calls)
 				for j := range ops {
 					ops[j] = callOp(strings.Repeat("s", 50), fmt.Sprintf("key:%012d", (i*tc.calls+j)*7919%tc.names))
 				}

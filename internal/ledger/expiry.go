@@ -6,7 +6,6 @@ import (
 	"encoding/binary"
 	"math"
 
-	"github.com/quipudb/quipu"
 	"github.com/quipudb/quipu/internal/ledger/kv"
 	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/store"
@@ -112,7 +111,7 @@ const maxSweepScan = 10_000
 // DueSweeps returns up to limit sweep operations, which delete names that expire at or before now. It
 // may read the storage. More sweeps may be due as long as NextExpiry is not after now, even if there are no
 // operations. An uncached name is returned by every call until it has been loaded.
-func (l *Ledger) DueSweeps(ctx context.Context, now int64, limit int) (ops []quipu.Op, err error) {
+func (l *Ledger) DueSweeps(ctx context.Context, now int64, limit int) (ops []store.Op, err error) {
 	var from []byte // fixed by the first attempt, so that evictions do not restart the scan
 	err = l.load(ctx, func(ld *loader) (err error) {
 		c := l.cache
@@ -137,7 +136,7 @@ func (l *Ledger) DueSweeps(ctx context.Context, now int64, limit int) (ops []qui
 const MaxSweeps = 5_000
 
 // SweepBatch returns a batch of as many of the operations from DueSweeps as every store accepts at once.
-func SweepBatch(ops []quipu.Op) *store.Batch {
+func SweepBatch(ops []store.Op) *store.Batch {
 	b := new(store.Batch)
 	for i := 0; i < len(ops) && b.Bytes+store.MaxEncodedOpSize(&ops[i]) <= limit.ShardBatchBytes; i++ {
 		b.Add(&ops[i], store.Hash(ops[i].Tenant, ops[i].Name), false /* coalesce */)
@@ -145,12 +144,12 @@ func SweepBatch(ops []quipu.Op) *store.Batch {
 	return b
 }
 
-func sweepOp(tenant, name string) quipu.Op {
-	return quipu.Op{Kind: store.KindSweep, Tenant: tenant, Name: name}
+func sweepOp(tenant, name string) store.Op {
+	return store.Op{Kind: store.KindSweep, Tenant: tenant, Name: name}
 }
 
 // cachedSweeps returns sweep operations for expired names in the cache.
-func (c *cache) cachedSweeps(now int64, limit int) (ops []quipu.Op) {
+func (c *cache) cachedSweeps(now int64, limit int) (ops []store.Op) {
 	var dropped []expiringName // names in dropped keyspaces, which need no sweep
 	it := c.cachedExpiries.Iter()
 	for scanned := 0; scanned < maxSweepScan && len(ops) < limit && it.Next(); scanned++ {
@@ -173,7 +172,7 @@ func (c *cache) cachedSweeps(now int64, limit int) (ops []quipu.Op) {
 
 // storedSweeps appends sweep operations for expired names that are not cached, by scanning the expiry index at
 // from. It skips the index keys of dropped names. The result is incomplete if it requests data from ld.
-func (c *cache) storedSweeps(ld *loader, from []byte, now int64, limit int, ops []quipu.Op) ([]quipu.Op, error) {
+func (c *cache) storedSweeps(ld *loader, from []byte, now int64, limit int, ops []store.Op) ([]store.Op, error) {
 	var resume []byte // where the next call resumes: at the first name returned, which is still due
 	resumeAt := func(key []byte) {
 		if resume == nil {
@@ -214,7 +213,7 @@ func (c *cache) storedSweeps(ld *loader, from []byte, now int64, limit int, ops 
 
 // allSweeps returns sweep operations for all expired names, and possibly for other names, which a sweep does
 // not affect. It reads the storage while the lock is held.
-func (c *cache) allSweeps() (ops []quipu.Op) {
+func (c *cache) allSweeps() (ops []store.Op) {
 	c.cachedExpiries.Scan(func(x expiringName) bool {
 		if e := c.names.entry(x.index); c.meta.isExpired(x.expireAt) {
 			ops = append(ops, sweepOp(c.names.tenant(e).name, c.names.ownedName(e)))

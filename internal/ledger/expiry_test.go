@@ -6,16 +6,16 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/quipudb/quipu"
 	"github.com/quipudb/quipu/internal/ledger/kv"
 	"github.com/quipudb/quipu/internal/ledger/pebblekv"
+	"github.com/quipudb/quipu/internal/store"
 )
 
 // expiringCounters returns operations that create counters with a TTL in milliseconds.
-func expiringCounters(names int, ttl int64) (ops []quipu.Op) {
-	options := quipu.Options{Expiry: quipu.Expiry{Mode: quipu.ExpirySet, Ms: ttl}}
+func expiringCounters(names int, ttl int64) (ops []store.Op) {
+	options := store.Options{Expiry: store.Expiry{Mode: store.ExpirySet, Ms: ttl}}
 	for i := range names {
-		ops = append(ops, op(quipu.KindSet, fmt.Sprintf("c%06d", i), 1, options))
+		ops = append(ops, op(store.KindSet, fmt.Sprintf("c%06d", i), 1, options))
 	}
 	return ops
 }
@@ -70,7 +70,7 @@ func TestSweepDroppedNames(t *testing.T) {
 			if where == "in Pebble" {
 				tl.checkpointAndReopen()
 			}
-			tl.exec(op(quipu.KindDropTenant, "", 0))
+			tl.exec(op(store.KindDropTenant, "", 0))
 			tl.now += 10
 			calls := 0
 			for due, ok := tl.NextExpiry(); ok && due <= tl.now; due, ok = tl.NextExpiry() {

@@ -5,7 +5,6 @@ import (
 	"context"
 	"time"
 
-	"github.com/quipudb/quipu"
 	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/reuse"
 	"github.com/quipudb/quipu/internal/store"
@@ -144,7 +143,7 @@ func (f *fork) inheritItem(name tenantName, set setKey, item string) (value []by
 }
 
 // inheritID returns the parent's value of op's request ID, as of the fork's ID generation.
-func (f *fork) inheritID(op *quipu.Op, hash uint64) (value []byte) {
+func (f *fork) inheritID(op *store.Op, hash uint64) (value []byte) {
 	f.read(func(parent *cache, missing *missingKeys) bool {
 		t, ok := parent.hasTenant(op.Tenant, missing)
 		if t == nil {

@@ -1,7 +1,7 @@
 package ledger
 
 import (
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/store"
 )
 
@@ -28,7 +28,7 @@ func (sm *machine) applyGroup(g *store.Group, records []store.Record, results []
 	if !replay {
 		for _, w := range g.Watches {
 			v := sm.lookup(w.Tenant, w.Name, store.Hash(w.Tenant, w.Name))
-			if !sm.meetsPrecondition(&v, &quipu.Op{Tenant: w.Tenant, Name: w.Name}, w.If) {
+			if !sm.meetsPrecondition(&v, &store.Op{Tenant: w.Tenant, Name: w.Name}, w.If) {
 				rejectAll(quipu.CodePrecondition)
 				return
 			}

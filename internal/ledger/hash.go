@@ -1,7 +1,7 @@
 package ledger
 
 import (
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/store"
 )
 
@@ -9,9 +9,9 @@ import (
 // the field's number.
 
 // readField replaces the values in res with the number in op's field, and reports whether the field exists.
-func (sm *machine) readField(op *quipu.Op, v *nameView, res *quipu.Result) bool {
+func (sm *machine) readField(op *store.Op, v *nameView, res *store.Result) bool {
 	var stored []byte
-	if v.kind == quipu.KindHash {
+	if v.kind == store.KindHash {
 		stored = sm.item(v, op.Member)
 	}
 	number := must(decodeFieldValue(stored))
@@ -20,25 +20,25 @@ func (sm *machine) readField(op *quipu.Op, v *nameView, res *quipu.Result) bool 
 }
 
 // applyFieldOp is the part of applyOp for operations on a field.
-func (sm *machine) applyFieldOp(op *quipu.Op, hash uint64, v nameView, opts *quipu.Options) quipu.Result {
+func (sm *machine) applyFieldOp(op *store.Op, hash uint64, v nameView, opts *store.Options) store.Result {
 	res := sm.currentResult(&v)
 	exists := sm.readField(op, &v, &res)
-	if res.Code = sm.check(op, &v, opts, res.Value.Fraction); res.Code != quipu.CodeOK {
+	if res.Code = sm.check(op, &v, opts, res.Value.Fraction()); res.Code != quipu.CodeOK {
 		return res
 	}
 	switch op.Kind {
-	case quipu.KindGetField:
+	case store.KindGetField:
 		res.MemberExisted = exists
-	case quipu.KindAddField:
+	case store.KindAddField:
 		sum, ok := res.Value.Add(op.Value)
 		if !ok {
 			res.Code = quipu.CodeOverflow
 			return res
 		}
 		sm.writeField(sm.prepareWrite(op, hash, v), op.Member, sum, !exists, &res)
-	case quipu.KindSetField:
+	case store.KindSetField:
 		sm.writeField(sm.prepareWrite(op, hash, v), op.Member, op.Value, !exists, &res)
-	case quipu.KindRemoveField:
+	case store.KindRemoveField:
 		sm.removeItem(op, sm.prepareWrite(op, hash, v), &res)
 		res.Value = quipu.Decimal{}
 	}
@@ -46,12 +46,12 @@ func (sm *machine) applyFieldOp(op *quipu.Op, hash uint64, v nameView, opts *qui
 }
 
 // writeField sets a field to number, creating the hash if needed.
-func (sm *machine) writeField(v nameView, field string, number quipu.Decimal, isNew bool, res *quipu.Result) {
+func (sm *machine) writeField(v nameView, field string, number quipu.Decimal, isNew bool, res *store.Result) {
 	var e *cacheEntry
 	if v.exists {
 		e = sm.cache.markDirty(v.index)
 	} else {
-		e = sm.createName(v.tenant, v.index, quipu.KindHash)
+		e = sm.createName(v.tenant, v.index, store.KindHash)
 	}
 	sm.cache.setItem(sm.cache.setOf(e), field, store.AppendDecimal(nil, number))
 	if isNew {
@@ -59,5 +59,5 @@ func (sm *machine) writeField(v nameView, field string, number quipu.Decimal, is
 	}
 	e.revision = sm.meta.opNumber
 	res.MemberExisted, res.Changed = !isNew, true
-	res.Kind, res.Value, res.Revision = quipu.KindHash, number, e.revision
+	res.Kind, res.Value, res.Revision = store.KindHash, number, e.revision
 }

@@ -9,7 +9,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/ledger/pebblekv"
 	"github.com/quipudb/quipu/internal/store"
 )
@@ -95,7 +95,7 @@ func (tl *testLedger) advanceClock(ms int64) {
 	tl.apply(&Entry{Type: EntryTime})
 }
 
-func batchOf(ops ...quipu.Op) *store.Batch {
+func batchOf(ops ...store.Op) *store.Batch {
 	b := new(store.Batch)
 	b.Reset()
 	for i := range ops {
@@ -105,7 +105,7 @@ func batchOf(ops ...quipu.Op) *store.Batch {
 }
 
 // exec applies the operations as one batch and returns the last result.
-func (tl *testLedger) exec(ops ...quipu.Op) quipu.Result {
+func (tl *testLedger) exec(ops ...store.Op) store.Result {
 	tl.t.Helper()
 	b := batchOf(ops...)
 	tl.sequence++
@@ -128,17 +128,17 @@ func (tl *testLedger) checkpointAndReopen() {
 	tl.open()
 }
 
-func (tl *testLedger) load(ops ...quipu.Op) {
+func (tl *testLedger) load(ops ...store.Op) {
 	tl.t.Helper()
 	if err := tl.Load(context.Background(), ops); err != nil {
 		tl.t.Fatal(err)
 	}
 }
 
-func (tl *testLedger) read(op quipu.Op) quipu.Result {
+func (tl *testLedger) read(op store.Op) store.Result {
 	tl.t.Helper()
-	results := make([]quipu.Result, 1)
-	if err := tl.Read(context.Background(), tl.now, []quipu.Op{op}, results); err != nil {
+	results := make([]store.Result, 1)
+	if err := tl.Read(context.Background(), tl.now, []store.Op{op}, results); err != nil {
 		tl.t.Fatal(err)
 	}
 	return results[0]
@@ -148,21 +148,21 @@ func (tl *testLedger) read(op quipu.Op) quipu.Result {
 // spreads the test's keys over different sstables.
 func (tl *testLedger) addFiller() {
 	tl.t.Helper()
-	var ops []quipu.Op
+	var ops []store.Op
 	tl.fillerCount++
 	for i := range 200 {
 		for _, side := range []string{"!", "~"} {
 			name := fmt.Sprintf("%s%028d%02d", side, i, tl.fillerCount)
-			ops = append(ops, op(quipu.KindSet, name, 1, quipu.Options{ID: quipu.RequestID{Key: name}}),
-				itemOp(quipu.KindAddItem, fmt.Sprint(side, tl.fillerCount), name))
+			ops = append(ops, op(store.KindSet, name, 1, store.Options{ID: store.RequestID{Key: name}}),
+				itemOp(store.KindAddItem, fmt.Sprint(side, tl.fillerCount), name))
 		}
 	}
 	tl.exec(ops...)
 }
 
 // op returns an operation on a name of the default tenant.
-func op(kind quipu.Kind, name string, value int64, options ...quipu.Options) quipu.Op {
-	o := quipu.Op{Kind: kind, Tenant: quipu.DefaultTenant, Name: name, Value: quipu.Int(value)}
+func op(kind store.Kind, name string, value int64, options ...store.Options) store.Op {
+	o := store.Op{Kind: kind, Tenant: quipu.DefaultTenant, Name: name, Value: quipu.Int(value)}
 	if len(options) > 0 {
 		o.Options = &options[0]
 	}
@@ -170,24 +170,24 @@ func op(kind quipu.Kind, name string, value int64, options ...quipu.Options) qui
 }
 
 // withFraction returns o with a fraction added to its value.
-func withFraction(o quipu.Op, fraction uint64) quipu.Op {
-	o.Value.Fraction = fraction
+func withFraction(o store.Op, fraction uint64) store.Op {
+	o.Value = quipu.NewDecimal(o.Value.Floor(), fraction)
 	return o
 }
 
 // renameOp returns a rename in the default tenant.
-func renameOp(from, to string) quipu.Op {
-	return op(quipu.KindRename, from, 0, quipu.Options{NewName: to})
+func renameOp(from, to string) store.Op {
+	return op(store.KindRename, from, 0, store.Options{NewName: to})
 }
 
 // internalOp returns an operation of an internal kind in the default tenant.
-func internalOp(kind quipu.Kind, name, payload string) quipu.Op {
+func internalOp(kind store.Kind, name, payload string) store.Op {
 	o := op(kind, name, 0)
 	store.SetPayload(&o, payload)
 	return o
 }
 
 // itemOp returns an operation on an item set of the default tenant.
-func itemOp(kind quipu.Kind, name, item string) quipu.Op {
-	return quipu.Op{Kind: kind, Tenant: quipu.DefaultTenant, Name: name, Member: item}
+func itemOp(kind store.Kind, name, item string) store.Op {
+	return store.Op{Kind: kind, Tenant: quipu.DefaultTenant, Name: name, Member: item}
 }

@@ -6,9 +6,10 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/ledger/pebblekv"
 	"github.com/quipudb/quipu/internal/naming"
+	"github.com/quipudb/quipu/internal/store"
 )
 
 const half = quipu.FractionScale / 2
@@ -21,8 +22,8 @@ func TestVerifyHiddenNames(t *testing.T) {
 		"stored totals":                func(tl *testLedger) { tl.meta.userNames.hidden-- },
 	} {
 		tl := newTestLedger(t, pebblekv.Options{})
-		tl.exec(withFraction(op(quipu.KindAdd, "a", 1), half), op(quipu.KindAdd, "b", 2), itemOp(quipu.KindAddItem, "s", "i"),
-			op(quipu.KindAdd, naming.HiddenPrefix+"a", 100), itemOp(quipu.KindAddItem, naming.HiddenPrefix+"s", "i"))
+		tl.exec(withFraction(op(store.KindAdd, "a", 1), half), op(store.KindAdd, "b", 2), itemOp(store.KindAddItem, "s", "i"),
+			op(store.KindAdd, naming.HiddenPrefix+"a", 100), itemOp(store.KindAddItem, naming.HiddenPrefix+"s", "i"))
 		corrupt(tl)
 		tl.checkpoint()
 		tl.Close()
@@ -31,7 +32,7 @@ func TestVerifyHiddenNames(t *testing.T) {
 			t.Errorf("got error %v, want %q", err, want)
 		}
 		tenants := []TenantReport{{
-			Name: quipu.DefaultTenant, Counters: 2, Sum: quipu.Decimal{Whole: 3, Fraction: half}, Sets: 1, Items: 1, HiddenNames: 2,
+			Name: quipu.DefaultTenant, Counters: 2, Sum: quipu.NewDecimal(3, half), Sets: 1, Items: 1, HiddenNames: 2,
 		}}
 		if r.Names != 3 || r.Items != 1 || r.HiddenNames != 2 || !reflect.DeepEqual(r.Tenants, tenants) {
 			t.Errorf("got %+v, want 3 names, 1 item, 2 hidden names and the tenants %+v", r, tenants)
@@ -42,27 +43,27 @@ func TestVerifyHiddenNames(t *testing.T) {
 // TestExportOmitsExpiredHiddenNames checks that a restored tenant keeps its live hidden names, and that the omitted
 // hidden names change neither its size nor its last removal.
 func TestExportOmitsExpiredHiddenNames(t *testing.T) {
-	ttl := func(ms int64) quipu.Options {
-		return quipu.Options{Expiry: quipu.Expiry{Mode: quipu.ExpirySet, Ms: ms}}
+	ttl := func(ms int64) store.Options {
+		return store.Options{Expiry: store.Expiry{Mode: store.ExpirySet, Ms: ms}}
 	}
 	const expired, live = naming.HiddenPrefix + "expired", naming.HiddenPrefix + "live"
 	tl := newTestLedger(t, pebblekv.Options{})
-	setLive := withFraction(op(quipu.KindSet, live, 1, ttl(11)), half)
-	seen := tl.exec(op(quipu.KindSet, expired, 1, ttl(10)), setLive, op(quipu.KindSet, "a", 1)).Revision
+	setLive := withFraction(op(store.KindSet, live, 1, ttl(11)), half)
+	seen := tl.exec(op(store.KindSet, expired, 1, ttl(10)), setLive, op(store.KindSet, "a", 1)).Revision
 	tl.advanceClock(10)
 	tl.checkpoint()
 	tl.opts.FS = exportAndImport(t, tl.DiskLedger, tl.opts.FS)
 	tl.Close()
 	tl.open()
-	if r := tl.read(op(quipu.KindGet, live, 0)); r.Value.String() != "1.5" || r.ExpireAt != tl.now+1 {
+	if r := tl.read(op(store.KindGet, live, 0)); r.Value.String() != "1.5" || r.ExpireAt != tl.now+1 {
 		t.Errorf("got %+v, want 1.5 with its expiry", r)
 	}
-	unchanged := quipu.Options{If: quipu.Precondition{Kind: quipu.IfAbsent, Revision: seen}}
-	if r := tl.exec(op(quipu.KindSet, "b", 1, unchanged)); r.Code != quipu.CodeOK {
+	unchanged := store.Options{If: store.Precondition{Kind: store.IfAbsent, Revision: seen}}
+	if r := tl.exec(op(store.KindSet, "b", 1, unchanged)); r.Code != quipu.CodeOK {
 		t.Errorf("write if nothing was removed: got %v, want ok", r.Code)
 	}
-	if r := tl.exec(op(quipu.KindDropAll, "", 0)); r.Old != quipu.Int(2) {
-		t.Errorf("got %d names, want 2", r.Old.Whole)
+	if r := tl.exec(op(store.KindDropAll, "", 0)); r.Old != quipu.Int(2) {
+		t.Errorf("got %d names, want 2", r.Old.Floor())
 	}
 }
 
@@ -70,9 +71,9 @@ func TestExportOmitsExpiredHiddenNames(t *testing.T) {
 func TestRandomAmongHiddenNames(t *testing.T) {
 	const visible, hiddenPerVisible, draws = 4 * randomSampleSize, 9, 100
 	tl := newTestLedger(t, pebblekv.Options{})
-	var ops []quipu.Op
+	var ops []store.Op
 	for i := range visible * hiddenPerVisible {
-		ops = append(ops, op(quipu.KindAdd, fmt.Sprint(naming.HiddenPrefix, i), 1), op(quipu.KindAdd, fmt.Sprintf("%04d", i%visible), 1))
+		ops = append(ops, op(store.KindAdd, fmt.Sprint(naming.HiddenPrefix, i), 1), op(store.KindAdd, fmt.Sprintf("%04d", i%visible), 1))
 	}
 	tl.exec(ops...)
 	late := 0
@@ -95,7 +96,7 @@ func TestChecksumCoversFractions(t *testing.T) {
 	seen := make(map[uint64]bool)
 	for _, fraction := range []uint64{0, 1, half} {
 		tl := newTestLedger(t, pebblekv.Options{})
-		tl.exec(withFraction(op(quipu.KindAdd, "x", 1), fraction))
+		tl.exec(withFraction(op(store.KindAdd, "x", 1), fraction))
 		_, sum := tl.Checksum()
 		if seen[sum] {
 			t.Errorf("the fraction %d does not change the checksum", fraction)

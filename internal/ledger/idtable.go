@@ -5,9 +5,9 @@ import (
 	"encoding/binary"
 	"math/bits"
 
-	"github.com/quipudb/quipu"
 	"github.com/quipudb/quipu/internal/ledger/bloom"
 	"github.com/quipudb/quipu/internal/ledger/kv"
+	"github.com/quipudb/quipu/internal/store"
 )
 
 // idTable is a hash table of the request IDs in one change set and their results.
@@ -26,7 +26,7 @@ func newIDTable(capacity int) idTable { return idTable{slotTable: newSlotTable(c
 
 // idHash hashes a request ID for idTable. nameHash is the store.Hash of the tenant and name. Its
 // random seed keeps clients from forcing collisions.
-func idHash(id *quipu.RequestID, nameHash uint64) uint64 {
+func idHash(id *store.RequestID, nameHash uint64) uint64 {
 	var high, low uint64
 	if id.IsUUIDv7 {
 		high, low = kv.SplitUUID(id.Key)

@@ -4,14 +4,15 @@ import (
 	"fmt"
 	"testing"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/ledger/bloom"
+	"github.com/quipudb/quipu/internal/store"
 )
 
 // addItems returns operations that add the items from first up to end to a set, in an order that is not sorted.
-func addItems(set string, first, end int) (ops []quipu.Op) {
+func addItems(set string, first, end int) (ops []store.Op) {
 	for i := first; i < end; i++ {
-		ops = append(ops, itemOp(quipu.KindAddItem, set, fmt.Sprint(i)))
+		ops = append(ops, itemOp(store.KindAddItem, set, fmt.Sprint(i)))
 	}
 	return ops
 }
@@ -32,7 +33,7 @@ func TestItemFilter(t *testing.T) {
 		}
 		sizes[set] += n
 		if got := l.commit(addItems(set, 0, sizes[set])...); got.Value != quipu.Int(int64(sizes[set])) {
-			t.Fatalf("%s: got %d items, want %d", when, got.Value.Whole, sizes[set])
+			t.Fatalf("%s: got %d items, want %d", when, got.Value.Floor(), sizes[set])
 		}
 	}
 	grow("new set", "a", 100, true)

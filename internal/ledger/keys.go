@@ -5,7 +5,7 @@ import (
 	"math"
 	"unsafe"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/ledger/kv"
 	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/store"
@@ -79,11 +79,11 @@ func appendNameValue(dst []byte, s *nameState) []byte {
 
 func decodeNameValue(data []byte) (nameState, error) {
 	d := decoder{data: data}
-	s := nameState{kind: quipu.NameKind(d.byte()), value: d.varint(), revision: d.uvarint()}
+	s := nameState{kind: store.NameKind(d.byte()), value: d.varint(), revision: d.uvarint()}
 	s.expireAt = int64(d.uvarint())
 	s.set = d.uvarint()
 	s.fraction = d.fraction()
-	if len(d.data) > 0 || s.kind == quipu.KindNone || s.kind > quipu.KindHash {
+	if len(d.data) > 0 || s.kind == store.KindNone || s.kind > store.KindHash {
 		d.fail()
 	}
 	return s, d.err
@@ -99,7 +99,7 @@ func decodeFieldValue(data []byte) (number quipu.Decimal, err error) {
 		return number, nil
 	}
 	d := decoder{data: data}
-	number = quipu.Decimal{Whole: d.varint(), Fraction: d.fraction()}
+	number = quipu.NewDecimal(d.varint(), d.fraction())
 	if len(d.data) > 0 {
 		d.fail()
 	}
@@ -173,7 +173,7 @@ const (
 //
 // The fields in brackets are present if their flag is set. They default to CodeOK, 0 and no expiry.
 // The time and revision are stored as differences from now and revision.
-func appendResult(dst []byte, r *quipu.Result, now int64, revision uint64) []byte {
+func appendResult(dst []byte, r *store.Result, now int64, revision uint64) []byte {
 	flags := byte(r.Kind) << resultKindShift
 	set := func(bit byte, on bool) {
 		if on {
@@ -190,12 +190,12 @@ func appendResult(dst []byte, r *quipu.Result, now int64, revision uint64) []byt
 	dst = append(dst, flags)
 	if hasFractions {
 		dst = append(dst, byte(r.Code)|resultFractions)
-		dst = binary.AppendUvarint(binary.AppendUvarint(dst, r.Value.Fraction), r.Old.Fraction)
+		dst = binary.AppendUvarint(binary.AppendUvarint(dst, r.Value.Fraction()), r.Old.Fraction())
 	} else if flags&resultCode != 0 {
 		dst = append(dst, byte(r.Code))
 	}
-	dst = binary.AppendVarint(dst, r.Value.Whole)
-	dst = binary.AppendVarint(dst, r.Value.Whole-r.Old.Whole) // may wrap around
+	dst = binary.AppendVarint(dst, r.Value.Floor())
+	dst = binary.AppendVarint(dst, r.Value.Floor()-r.Old.Floor()) // may wrap around
 	if flags&resultExpiry != 0 {
 		dst = binary.AppendVarint(dst, r.ExpireAt)
 	}
@@ -203,21 +203,22 @@ func appendResult(dst []byte, r *quipu.Result, now int64, revision uint64) []byt
 	return binary.AppendVarint(dst, int64(r.Revision-revision))
 }
 
-func (d *decoder) result(now int64, revision uint64) quipu.Result {
+func (d *decoder) result(now int64, revision uint64) store.Result {
 	flags := d.byte()
-	r := quipu.Result{
+	r := store.Result{
 		Existed: flags&resultExisted != 0, Changed: flags&resultChanged != 0, Replayed: flags&resultReplayed != 0,
-		MemberExisted: flags&resultMemberExisted != 0, Kind: quipu.NameKind(flags >> resultKindShift),
+		MemberExisted: flags&resultMemberExisted != 0, Kind: store.NameKind(flags >> resultKindShift),
 	}
+	var valueFraction, oldFraction uint64
 	if flags&resultCode != 0 {
 		code := d.byte()
 		r.Code = quipu.Code(code &^ resultFractions)
 		if code&resultFractions != 0 {
-			r.Value.Fraction, r.Old.Fraction = d.fraction(), d.fraction()
+			valueFraction, oldFraction = d.fraction(), d.fraction()
 		}
 	}
-	r.Value.Whole = d.varint()
-	r.Old.Whole = r.Value.Whole - d.varint()
+	r.Value = quipu.NewDecimal(d.varint(), valueFraction)
+	r.Old = quipu.NewDecimal(r.Value.Floor()-d.varint(), oldFraction)
 	if flags&resultExpiry != 0 {
 		r.ExpireAt = d.varint()
 	}

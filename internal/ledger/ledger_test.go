@@ -10,7 +10,7 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/ledger/pebblekv"
 	"github.com/quipudb/quipu/internal/store"
 	"github.com/quipudb/quipu/internal/testutil/poll"
@@ -20,17 +20,17 @@ import (
 func TestFailedApply(t *testing.T) {
 	tl := newTestLedger(t, pebblekv.Options{})
 	tl.addFiller()
-	tl.exec(op(quipu.KindSet, "x", 5))
+	tl.exec(op(store.KindSet, "x", 5))
 	tl.checkpointAndReopen()
 	before, _ := tl.CheckpointIndex()
-	tl.load(op(quipu.KindGet, "!!", 0))
+	tl.load(op(store.KindGet, "!!", 0))
 
 	// The add to the cached name "!!" succeeds, and then reading "x" fails.
 	errInjected := errors.New("injected read error")
 	tl.onRead = func() error { return errInjected }
 	tl.sequence++
 	_, err := tl.tryApply(&Entry{Type: EntryBatch, Incarnation: testIncarnation, Sequence: tl.sequence,
-		Batch: batchOf(op(quipu.KindAdd, "!!", 1), op(quipu.KindAdd, "x", 1))})
+		Batch: batchOf(op(store.KindAdd, "!!", 1), op(store.KindAdd, "x", 1))})
 	if !errors.Is(err, errInjected) {
 		t.Fatalf("Apply: got error %v, want %v", err, errInjected)
 	}
@@ -42,7 +42,7 @@ func TestFailedApply(t *testing.T) {
 	if _, err := tl.tryApply(&Entry{Type: EntryTime}); !errors.Is(err, errInjected) {
 		t.Errorf("next Apply: got error %v, want %v", err, errInjected)
 	}
-	ops, results := []quipu.Op{op(quipu.KindGet, "!!", 0)}, make([]quipu.Result, 1)
+	ops, results := []store.Op{op(store.KindGet, "!!", 0)}, make([]store.Result, 1)
 	if tl.TryRead(tl.now, ops, results) {
 		t.Errorf("TryRead: got %+v, want failure", results[0])
 	}
@@ -59,7 +59,7 @@ func TestFailedApply(t *testing.T) {
 	if index, _ := tl.Applied(); index != before {
 		t.Fatalf("after reopening: got applied index %d, want %d", index, before)
 	}
-	if got := tl.read(op(quipu.KindGet, "!!", 0)); got.Existed {
+	if got := tl.read(op(store.KindGet, "!!", 0)); got.Existed {
 		t.Errorf("after reopening: got %+v, want an absent name", got)
 	}
 }
@@ -68,9 +68,9 @@ func TestFailedApply(t *testing.T) {
 // errClosed.
 func TestCloseDuringIO(t *testing.T) {
 	ctx := context.Background()
-	x := op(quipu.KindGet, "x", 0)
+	x := op(store.KindGet, "x", 0)
 	for name, call := range map[string]func(*DiskLedger) error{
-		"load": func(l *DiskLedger) error { return l.Load(ctx, []quipu.Op{x}) },
+		"load": func(l *DiskLedger) error { return l.Load(ctx, []store.Op{x}) },
 		"list": func(l *DiskLedger) error {
 			_, err := l.List(ctx, 0, store.ListRequest{Tenant: x.Tenant, Limit: 10, After: "w"})
 			return err
@@ -81,9 +81,9 @@ func TestCloseDuringIO(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			tl := newTestLedger(t, pebblekv.Options{})
 			tl.addFiller()
-			tl.exec(op(quipu.KindSet, "x", 5))
+			tl.exec(op(store.KindSet, "x", 5))
 			tl.checkpointAndReopen()
-			tl.read(op(quipu.KindGet, "!", 0)) // cache the tenant
+			tl.read(op(store.KindGet, "!", 0)) // cache the tenant
 			closed := make(chan error, 1)
 			startClose := func() error {
 				go func() { closed <- tl.Close() }()
@@ -121,7 +121,7 @@ func (tl *testLedger) checkClosing() error {
 // after the retention is greatly reduced.
 func TestShortenRetention(t *testing.T) {
 	tl := newTestLedger(t, pebblekv.Options{})
-	add := op(quipu.KindAdd, "x", 1, quipu.Options{ID: quipu.RequestID{Key: "key"}})
+	add := op(store.KindAdd, "x", 1, store.Options{ID: store.RequestID{Key: "key"}})
 	tl.advanceClock(testRetentionMs - 1)
 	tl.exec(add)
 	const retention = testRetentionMs / 10
@@ -141,8 +141,8 @@ func TestShortenRetention(t *testing.T) {
 // of one at a time.
 func TestManyOverflowingAdds(t *testing.T) {
 	tl := newTestLedger(t, pebblekv.Options{})
-	tl.exec(op(quipu.KindSet, "x", math.MaxInt64-1))
-	add := op(quipu.KindAdd, "x", 1)
+	tl.exec(op(store.KindSet, "x", math.MaxInt64-1))
+	add := op(store.KindAdd, "x", 1)
 	b := new(store.Batch)
 	b.Reset()
 	const times = 1 << 30
@@ -152,7 +152,7 @@ func TestManyOverflowingAdds(t *testing.T) {
 	r := &b.Results[0]
 	if got := r.Overflows.Count(); got != 2*times-2 || len(r.Overflows.Ranges) != 2 || r.Value != quipu.Int(math.MaxInt64) {
 		t.Errorf("got %d rejections in %d ranges and value %d, want %d in 2 ranges and MaxInt64",
-			got, len(r.Overflows.Ranges), r.Value.Whole, 2*times-2)
+			got, len(r.Overflows.Ranges), r.Value.Floor(), 2*times-2)
 	}
 }
 

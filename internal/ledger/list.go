@@ -8,7 +8,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/ledger/kv"
 	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/naming"
@@ -121,14 +121,14 @@ func (c *cache) sortChanges(ld *loader, sortSome func(*changeSet) bool) bool {
 }
 
 // listedKind returns the kind that the name of a store.ListItems request must have.
-func listedKind(req *store.ListRequest) quipu.NameKind {
-	if req.Kind == quipu.KindHash {
-		return quipu.KindHash
+func listedKind(req *store.ListRequest) store.NameKind {
+	if req.Kind == store.KindHash {
+		return store.KindHash
 	}
-	return quipu.KindItems
+	return store.KindItems
 }
 
-func (c *cache) nameSource(t *tenant, kind quipu.NameKind) *listSource {
+func (c *cache) nameSource(t *tenant, kind store.NameKind) *listSource {
 	return &listSource{
 		prefix:  appendNameKey(nil, t.keyspace, ""),
 		stored:  t.keyspace&^reservedKeyspaceBit <= c.saved.lastKeyspace,
@@ -140,7 +140,7 @@ func (c *cache) nameSource(t *tenant, kind quipu.NameKind) *listSource {
 			} else if value != nil {
 				s, err = decodeNameValue(value)
 			}
-			listed = s.kind != quipu.KindNone && !c.meta.isExpired(s.expireAt) && (kind == quipu.KindNone || s.kind == kind)
+			listed = s.kind != store.KindNone && !c.meta.isExpired(s.expireAt) && (kind == store.KindNone || s.kind == kind)
 			e = store.ListEntry{Name: name, Kind: s.kind, Value: s.decimal(), Revision: s.revision, ExpireAt: s.expireAt}
 			return e, listed, err
 		},

@@ -6,7 +6,7 @@ import (
 	"slices"
 	"testing"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/ledger/kv"
 	"github.com/quipudb/quipu/internal/ledger/pebblekv"
 	"github.com/quipudb/quipu/internal/store"
@@ -39,14 +39,14 @@ func (tl *testLedger) listAll(req store.ListRequest) (all []string, pages int) {
 func TestListScanLimit(t *testing.T) {
 	tl := newTestLedger(t, pebblekv.Options{TableBytes: 1 << 20})
 	const names = 3 * maxPageScan
-	var ops []quipu.Op
+	var ops []store.Op
 	for i := range names {
-		ops = append(ops, op(quipu.KindSet, fmt.Sprintf("c%06d", i), 1))
+		ops = append(ops, op(store.KindSet, fmt.Sprintf("c%06d", i), 1))
 	}
-	tl.exec(append(ops, itemOp(quipu.KindAddItem, "set", "i"))...)
+	tl.exec(append(ops, itemOp(store.KindAddItem, "set", "i"))...)
 	list := func(where string) {
 		t.Helper()
-		sets, pages := tl.listAll(store.ListRequest{Tenant: quipu.DefaultTenant, Kind: quipu.KindItems, Limit: 10})
+		sets, pages := tl.listAll(store.ListRequest{Tenant: quipu.DefaultTenant, Kind: store.KindItems, Limit: 10})
 		if len(sets) != 1 || sets[0] != "set" || pages != 4 {
 			t.Errorf("%s: got sets %q in %d pages, want one set in 4 pages", where, sets, pages)
 		}
@@ -55,7 +55,7 @@ func TestListScanLimit(t *testing.T) {
 	tl.checkpointAndReopen()
 	list("in Pebble")
 	for i := range ops {
-		ops[i].Kind, ops[i].Value = quipu.KindDelete, quipu.Int(0)
+		ops[i].Kind, ops[i].Value = store.KindDelete, quipu.Int(0)
 	}
 	tl.exec(ops...)
 	list("removed")
@@ -68,9 +68,9 @@ func TestListScanLimit(t *testing.T) {
 func TestListTenantsMemory(t *testing.T) {
 	tl := newTestLedger(t, pebblekv.Options{})
 	const tenants = 1000
-	var ops []quipu.Op
+	var ops []store.Op
 	for i := range tenants {
-		o := op(quipu.KindSet, "x", 1)
+		o := op(store.KindSet, "x", 1)
 		o.Tenant = fmt.Sprintf("t%04d", i)
 		ops = append(ops, o)
 	}
@@ -95,20 +95,20 @@ func TestListTenantsMemory(t *testing.T) {
 func TestListUnsorted(t *testing.T) {
 	t.Run("names", func(t *testing.T) {
 		req := store.ListRequest{Target: store.ListNames, Prefix: "k"}
-		testListUnsorted(t, req, func(name string) quipu.Op { return op(quipu.KindAdd, name, 1) })
+		testListUnsorted(t, req, func(name string) store.Op { return op(store.KindAdd, name, 1) })
 	})
 	t.Run("items", func(t *testing.T) {
 		req := store.ListRequest{Target: store.ListItems, Name: "s"}
-		testListUnsorted(t, req, func(item string) quipu.Op { return itemOp(quipu.KindAddItem, "s", item) })
+		testListUnsorted(t, req, func(item string) store.Op { return itemOp(store.KindAddItem, "s", item) })
 	})
 }
 
-func testListUnsorted(t *testing.T, req store.ListRequest, create func(key string) quipu.Op) {
+func testListUnsorted(t *testing.T, req store.ListRequest, create func(key string) store.Op) {
 	l := newMemLedger(t, Options{})
-	l.commit(op(quipu.KindAdd, "x", 1)) // caches the tenant
+	l.commit(op(store.KindAdd, "x", 1)) // caches the tenant
 	var got, want []string
 	add := func(n int) {
-		var ops []quipu.Op
+		var ops []store.Op
 		for range n {
 			key := fmt.Sprint("k", len(want))
 			want = append(want, key)
@@ -148,7 +148,7 @@ func testListUnsorted(t *testing.T, req store.ListRequest, create func(key strin
 func TestRecreatedName(t *testing.T) {
 	tl := newTestLedger(t, pebblekv.Options{})
 	for range 2 {
-		tl.exec(slices.Repeat([]quipu.Op{op(quipu.KindSet, "lock", 1), op(quipu.KindDelete, "lock", 0)}, 10)...)
+		tl.exec(slices.Repeat([]store.Op{op(store.KindSet, "lock", 1), op(store.KindDelete, "lock", 0)}, 10)...)
 		if got := len(tl.cache.current.sortedNames.unsorted); got != 1 {
 			t.Errorf("got %d tracked names, want 1", got)
 		}

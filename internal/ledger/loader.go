@@ -5,7 +5,6 @@ import (
 	"context"
 	"slices"
 
-	"github.com/quipudb/quipu"
 	"github.com/quipudb/quipu/internal/ledger/kv"
 	"github.com/quipudb/quipu/internal/store"
 )
@@ -241,21 +240,21 @@ func (c *cache) hasBatches(batches []*store.Batch, missing *missingKeys) {
 	c.upcomingItems = make(map[tenantName][]string)
 	for _, b := range batches {
 		for i := range b.Records {
-			c.write.expand(&b.Records[i].Op, func(op *quipu.Op) { c.hasRenamedItem(op, renames, missing) })
+			c.write.expand(&b.Records[i].Op, func(op *store.Op) { c.hasRenamedItem(op, renames, missing) })
 		}
 	}
 }
 
 // hasRenamedItem covers op's item or field in the sets and hashes that the renames can move to op's name. It also
 // lists the item in c.upcomingItems.
-func (c *cache) hasRenamedItem(op *quipu.Op, renames renameSources, missing *missingKeys) {
+func (c *cache) hasRenamedItem(op *store.Op, renames renameSources, missing *missingKeys) {
 	name := tenantName{op.Tenant, op.Name}
-	if renames[name] == nil || !readsItem(op, quipu.KindItems) && !readsItem(op, quipu.KindHash) {
+	if renames[name] == nil || !readsItem(op, store.KindItems) && !readsItem(op, store.KindHash) {
 		return
 	}
 	c.upcomingItems[name] = append(c.upcomingItems[name], op.Member)
 	for _, source := range renames.of(op.Tenant, op.Name) {
-		c.hasOp(&quipu.Op{Kind: op.Kind, Tenant: op.Tenant, Name: source, Member: op.Member}, store.Hash(op.Tenant, source), missing)
+		c.hasOp(&store.Op{Kind: op.Kind, Tenant: op.Tenant, Name: source, Member: op.Member}, store.Hash(op.Tenant, source), missing)
 	}
 }
 
@@ -267,12 +266,12 @@ func (c *cache) hasBatch(b *store.Batch, renames *renameSources, missing *missin
 	}
 	for i := range b.Groups {
 		for _, w := range b.Groups[i].Watches {
-			c.hasOp(&quipu.Op{Kind: quipu.KindStat, Tenant: w.Tenant, Name: w.Name}, store.Hash(w.Tenant, w.Name), missing)
+			c.hasOp(&store.Op{Kind: store.KindStat, Tenant: w.Tenant, Name: w.Name}, store.Hash(w.Tenant, w.Name), missing)
 		}
 	}
 }
 
-func (c *cache) hasOps(ops []quipu.Op, missing *missingKeys) bool {
+func (c *cache) hasOps(ops []store.Op, missing *missingKeys) bool {
 	all := true
 	for i := 0; i < len(ops) && (all || missing != nil); i++ {
 		all = c.hasOp(&ops[i], store.Hash(ops[i].Tenant, ops[i].Name), missing) && all
@@ -281,7 +280,7 @@ func (c *cache) hasOps(ops []quipu.Op, missing *missingKeys) bool {
 }
 
 // hasOp covers all data that applying or rejecting op can read.
-func (c *cache) hasOp(op *quipu.Op, hash uint64, missing *missingKeys) bool {
+func (c *cache) hasOp(op *store.Op, hash uint64, missing *missingKeys) bool {
 	t, ok := c.hasTenant(op.Tenant, missing)
 	if t == nil {
 		return ok
@@ -291,7 +290,7 @@ func (c *cache) hasOp(op *quipu.Op, hash uint64, missing *missingKeys) bool {
 		hasID = c.hasCallData(op, t, missing) && hasID
 	}
 	e, ok := c.hasName(t, op.Name, hash, missing)
-	if op.Kind == quipu.KindRename {
+	if op.Kind == store.KindRename {
 		_, hasTarget := c.hasName(t, op.Options.NewName, store.Hash(op.Tenant, op.Options.NewName), missing)
 		ok = ok && hasTarget
 	} else if e != nil && readsItem(op, e.kind) {
@@ -338,7 +337,7 @@ func (c *cache) hasName(t *tenant, name string, hash uint64, missing *missingKey
 
 // hasID covers op's request ID, if it has one. It requires both keys of an opaque key, even if one of them is in
 // use, because the ID generation may advance before op is applied.
-func (c *cache) hasID(op *quipu.Op, hash uint64, t *tenant, missing *missingKeys) bool {
+func (c *cache) hasID(op *store.Op, hash uint64, t *tenant, missing *missingKeys) bool {
 	if op.Options == nil {
 		return true
 	}
@@ -370,8 +369,8 @@ func (c *cache) hasID(op *quipu.Op, hash uint64, t *tenant, missing *missingKeys
 
 // resident is a faster form of hasOp that avoids loading the name's cache entry, and so has rare false
 // positives. It also returns the name's likely cache index, or noHint.
-func (c *cache) resident(op *quipu.Op, hash uint64) (index uint32, ok bool) {
-	usesOnlyName := op.Member == "" && op.Kind != quipu.KindRename && !isCall(op)
+func (c *cache) resident(op *store.Op, hash uint64) (index uint32, ok bool) {
+	usesOnlyName := op.Member == "" && op.Kind != store.KindRename && !isCall(op)
 	if t := c.cachedTenant(op.Tenant); t != nil && usesOnlyName {
 		if index, ok = c.names.candidate(hash); ok {
 			return index, op.Options == nil || c.hasID(op, hash, t, nil)

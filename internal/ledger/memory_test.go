@@ -7,7 +7,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/ledger/pebblekv"
 	"github.com/quipudb/quipu/internal/store"
 )
@@ -26,31 +26,31 @@ func liveHeapBytes() int64 {
 func TestDirtyBytesEstimate(t *testing.T) {
 	const ops = 20_000
 	long := strings.Repeat("x", quipu.MaxNameBytes-10)
-	id := func(i int) quipu.Options {
-		return quipu.Options{ID: quipu.RequestID{Key: fmt.Sprintf("%0128d", i)}}
+	id := func(i int) store.Options {
+		return store.Options{ID: store.RequestID{Key: fmt.Sprintf("%0128d", i)}}
 	}
-	for name, makeOps := range map[string]func(i int) []quipu.Op{
-		"long names":  func(i int) []quipu.Op { return []quipu.Op{op(quipu.KindSet, fmt.Sprint(long, i), 1)} },
-		"long items":  func(i int) []quipu.Op { return []quipu.Op{itemOp(quipu.KindAddItem, "s", fmt.Sprint(long, i))} },
-		"request IDs": func(i int) []quipu.Op { return []quipu.Op{op(quipu.KindAdd, long, 1, id(i))} },
-		"expiring names": func(i int) []quipu.Op {
-			return []quipu.Op{op(quipu.KindSet, fmt.Sprint(long, i), 1, quipu.Options{Expiry: quipu.Expiry{Mode: quipu.ExpirySet, Ms: 1e6}})}
+	for name, makeOps := range map[string]func(i int) []store.Op{
+		"long names":  func(i int) []store.Op { return []store.Op{op(store.KindSet, fmt.Sprint(long, i), 1)} },
+		"long items":  func(i int) []store.Op { return []store.Op{itemOp(store.KindAddItem, "s", fmt.Sprint(long, i))} },
+		"request IDs": func(i int) []store.Op { return []store.Op{op(store.KindAdd, long, 1, id(i))} },
+		"expiring names": func(i int) []store.Op {
+			return []store.Op{op(store.KindSet, fmt.Sprint(long, i), 1, store.Options{Expiry: store.Expiry{Mode: store.ExpirySet, Ms: 1e6}})}
 		},
-		"tenants": func(i int) []quipu.Op {
-			o := op(quipu.KindSet, "x", 1)
+		"tenants": func(i int) []store.Op {
+			o := op(store.KindSet, "x", 1)
 			o.Tenant = fmt.Sprint(long, i)
-			return []quipu.Op{o}
+			return []store.Op{o}
 		},
-		"sets created and removed": func(i int) []quipu.Op {
-			return []quipu.Op{itemOp(quipu.KindAddItem, "s", "i"), itemOp(quipu.KindRemoveItem, "s", "i")}
+		"sets created and removed": func(i int) []store.Op {
+			return []store.Op{itemOp(store.KindAddItem, "s", "i"), itemOp(store.KindRemoveItem, "s", "i")}
 		},
-		"tenants dropped": func(i int) []quipu.Op { return []quipu.Op{op(quipu.KindDropTenant, "", 0)} },
+		"tenants dropped": func(i int) []store.Op { return []store.Op{op(store.KindDropTenant, "", 0)} },
 	} {
 		t.Run(name, func(t *testing.T) {
 			tl := newTestLedger(t, pebblekv.Options{})
 			heapBefore, estimateBefore := liveHeapBytes(), tl.cache.current.bytes
 			for i := 0; i < ops; i += 100 {
-				var batch []quipu.Op
+				var batch []store.Op
 				for j := i; j < i+100; j++ {
 					batch = append(batch, makeOps(j)...)
 				}
@@ -70,14 +70,14 @@ func TestTenantEviction(t *testing.T) {
 	tl := newTestLedger(t, pebblekv.Options{TableBytes: 1 << 20})
 	tl.ledgerOpts.CacheBytes = 64 << 10
 	tl.checkpointAndReopen()
-	add := func(i int) quipu.Op {
-		o := op(quipu.KindAdd, "x", 1, quipu.Options{ID: quipu.RequestID{Key: "key"}})
+	add := func(i int) store.Op {
+		o := op(store.KindAdd, "x", 1, store.Options{ID: store.RequestID{Key: "key"}})
 		o.Tenant = fmt.Sprintf("t%05d", i)
 		return o
 	}
 	const tenants = 20_000
 	for i := 0; i < tenants; i += 1000 {
-		var ops []quipu.Op
+		var ops []store.Op
 		for j := i; j < i+1000; j++ {
 			ops = append(ops, add(j))
 		}
@@ -103,10 +103,10 @@ func TestTenantEviction(t *testing.T) {
 // names.
 func TestEvictionKeepsUp(t *testing.T) {
 	const namesPerEntry, entries = 20_000, 10
-	for name, add := range map[string]func(i int) quipu.Op{
-		"one tenant": func(i int) quipu.Op { return op(quipu.KindAdd, fmt.Sprintf("n%06d", i), 1) },
-		"one tenant per name": func(i int) quipu.Op {
-			o := op(quipu.KindAdd, "x", 1)
+	for name, add := range map[string]func(i int) store.Op{
+		"one tenant": func(i int) store.Op { return op(store.KindAdd, fmt.Sprintf("n%06d", i), 1) },
+		"one tenant per name": func(i int) store.Op {
+			o := op(store.KindAdd, "x", 1)
 			o.Tenant = fmt.Sprintf("t%06d", i)
 			return o
 		},
@@ -116,7 +116,7 @@ func TestEvictionKeepsUp(t *testing.T) {
 			tl.ledgerOpts.CacheBytes = 64 << 10
 			tl.checkpointAndReopen()
 			for i := range entries {
-				ops := make([]quipu.Op, namesPerEntry)
+				ops := make([]store.Op, namesPerEntry)
 				for j := range ops {
 					ops[j] = add(i*namesPerEntry + j)
 				}
@@ -138,7 +138,7 @@ func TestPreloadManyTenants(t *testing.T) {
 	tl := newTestLedger(t, pebblekv.Options{})
 	var entries [][]byte
 	for i := range 2000 {
-		add := op(quipu.KindAdd, "x", 1)
+		add := op(store.KindAdd, "x", 1)
 		add.Tenant = fmt.Sprintf("t%05d", i)
 		tl.exec(add)
 		entries = append(entries, AppendEntry(nil, &Entry{Type: EntryBatch, Timestamp: tl.now, Batch: batchOf(add)}))
@@ -161,11 +161,11 @@ func TestSmallerCacheFreesMemory(t *testing.T) {
 	for _, unsaved := range []int64{0, 1} {
 		l := newMemLedger(t, Options{})
 		l.commit(expiringCounters(names, 10)...)
-		l.commit(op(quipu.KindAdd, "x", 1))
-		l.commit(op(quipu.KindGet, "x", 0)) // leaves a hint with a high cache index
+		l.commit(op(store.KindAdd, "x", 1))
+		l.commit(op(store.KindGet, "x", 0)) // leaves a hint with a high cache index
 		if unsaved > 0 {
 			l.sequence++
-			l.apply(&Entry{Type: EntryBatch, Incarnation: testIncarnation, Sequence: l.sequence, Batch: batchOf(op(quipu.KindAdd, "x", unsaved))})
+			l.apply(&Entry{Type: EntryBatch, Incarnation: testIncarnation, Sequence: l.sequence, Batch: batchOf(op(store.KindAdd, "x", unsaved))})
 		}
 		l.SetCacheBytes(kept * entryBytes)
 		if unsaved > 0 {
@@ -174,10 +174,10 @@ func TestSmallerCacheFreesMemory(t *testing.T) {
 		if c := l.cache.names; c.entries.next > kept || c.count < kept/2 {
 			t.Errorf("got memory for %d names and %d cached names, want about %d", c.entries.next, c.count, kept)
 		}
-		results := make([]quipu.Result, 1)
-		err := l.Read(t.Context(), l.now, []quipu.Op{op(quipu.KindGet, "x", 0)}, results)
+		results := make([]store.Result, 1)
+		err := l.Read(t.Context(), l.now, []store.Op{op(store.KindGet, "x", 0)}, results)
 		if err != nil || results[0].Value != quipu.Int(1+unsaved) {
-			t.Errorf("got %d (error %v), want %d", results[0].Value.Whole, err, 1+unsaved)
+			t.Errorf("got %d (error %v), want %d", results[0].Value.Floor(), err, 1+unsaved)
 		}
 		l.storage.partLength = func(limit int) int { return limit }
 		if ops, err := l.DueSweeps(t.Context(), l.now+10, 2*names); len(ops) != names || err != nil {
@@ -191,10 +191,10 @@ func TestSmallerCacheFreesMemory(t *testing.T) {
 func TestSmallerCacheKeepsDroppedNamesOut(t *testing.T) {
 	const names = 1000
 	l := newMemLedger(t, Options{})
-	l.commit(counters(quipu.KindAdd, names, 7)...)
-	l.commit(op(quipu.KindDropTenant, "", 0))
+	l.commit(counters(store.KindAdd, names, 7)...)
+	l.commit(op(store.KindDropTenant, "", 0))
 	l.SetCacheBytes(names / 2 * entryBytes)
-	b := batchOf(counters(quipu.KindGet, names, 0)...)
+	b := batchOf(counters(store.KindGet, names, 0)...)
 	l.commitBatch(b)
 	if i := slices.IndexFunc(b.Results, func(r store.RecordResult) bool { return r.Existed }); i >= 0 {
 		t.Errorf("got %+v, want no dropped name", b.Results[i])

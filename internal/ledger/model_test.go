@@ -11,7 +11,7 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/ledger/kv"
 	"github.com/quipudb/quipu/internal/ledger/model"
 	"github.com/quipudb/quipu/internal/ledger/pebblekv"
@@ -236,7 +236,7 @@ func formatRecord(b *store.Batch, j int) string {
 		return ""
 	}
 	r := b.Records[j]
-	s := fmt.Sprintf("%v %q %q %q %d x%d %v", r.Op.Kind, r.Op.Tenant, r.Op.Name, r.Op.Member, r.Op.Value.Whole, r.Times, r.ExtraRuns)
+	s := fmt.Sprintf("%v %q %q %q %d x%d %v", r.Op.Kind, r.Op.Tenant, r.Op.Name, r.Op.Member, r.Op.Value.Floor(), r.Times, r.ExtraRuns)
 	if r.Op.Options != nil {
 		s += fmt.Sprintf(" %+v", *r.Op.Options)
 	}
@@ -256,19 +256,19 @@ func (h *modelHarness) compare(l *Ledger) {
 		if h.rng.IntN(2) == 0 {
 			req.Prefix = []string{"n", "n1", "s", "x", "é", naming.HiddenPrefix + "n"}[h.rng.IntN(6)]
 		}
-		req.Kind = quipu.NameKind(h.rng.IntN(int(quipu.KindHash) + 1))
+		req.Kind = store.NameKind(h.rng.IntN(int(store.KindHash) + 1))
 		h.compareList(l, req)
 		req.Target = store.ListHiddenNames
 		h.compareList(l, req)
 		for _, name := range storetest.Names {
 			h.compareList(l, store.ListRequest{Target: store.ListItems, Tenant: tenant, Name: name, Limit: 2})
-			h.compareList(l, store.ListRequest{Target: store.ListItems, Tenant: tenant, Name: name, Kind: quipu.KindHash, Limit: 2})
-			ops := []quipu.Op{
-				{Kind: quipu.KindStat, Tenant: tenant, Name: name},
-				{Kind: quipu.KindHasItem, Tenant: tenant, Name: name, Member: "i2"},
-				{Kind: quipu.KindGetField, Tenant: tenant, Name: name, Member: "i2"},
+			h.compareList(l, store.ListRequest{Target: store.ListItems, Tenant: tenant, Name: name, Kind: store.KindHash, Limit: 2})
+			ops := []store.Op{
+				{Kind: store.KindStat, Tenant: tenant, Name: name},
+				{Kind: store.KindHasItem, Tenant: tenant, Name: name, Member: "i2"},
+				{Kind: store.KindGetField, Tenant: tenant, Name: name, Member: "i2"},
 			}
-			got, want := make([]quipu.Result, len(ops)), make([]quipu.Result, len(ops))
+			got, want := make([]store.Result, len(ops)), make([]store.Result, len(ops))
 			h.model.Read(h.now, ops, want)
 			if !l.TryRead(h.now, ops, got) {
 				if err := l.Read(ctx, h.now, ops, got); err != nil {
@@ -365,18 +365,18 @@ func TestAgainstModel(t *testing.T) {
 // TestDropAllIsRemovalInEveryTenant checks that IfAbsent gives the same answer for a new tenant, whether or not a write that was
 // rolled back, or one after the dropAll, has created its record.
 func TestDropAllIsRemovalInEveryTenant(t *testing.T) {
-	ifAbsent := func(tenant string, revision uint64) quipu.Op {
-		opts := &quipu.Options{If: quipu.Precondition{Kind: quipu.IfAbsent, Revision: revision}}
-		return quipu.Op{Kind: quipu.KindSet, Tenant: tenant, Name: "x", Options: opts}
+	ifAbsent := func(tenant string, revision uint64) store.Op {
+		opts := &store.Options{If: store.Precondition{Kind: store.IfAbsent, Revision: revision}}
+		return store.Op{Kind: store.KindSet, Tenant: tenant, Name: "x", Options: opts}
 	}
 	steps := []struct {
-		op   quipu.Op
+		op   store.Op
 		want quipu.Code
 	}{
 		{ifAbsent("rolled-back", 0), quipu.CodeAborted},
 		{ifAbsent("rolled-back", 0), quipu.CodePrecondition},
-		{quipu.Op{Kind: quipu.KindDropAll}, quipu.CodeOK}, // operation 3
-		{quipu.Op{Kind: quipu.KindSet, Tenant: "later", Name: "y"}, quipu.CodeOK},
+		{store.Op{Kind: store.KindDropAll}, quipu.CodeOK}, // operation 3
+		{store.Op{Kind: store.KindSet, Tenant: "later", Name: "y"}, quipu.CodeOK},
 		{ifAbsent("rolled-back", 2), quipu.CodePrecondition},
 		{ifAbsent("later", 2), quipu.CodePrecondition},
 		{ifAbsent("unused", 2), quipu.CodePrecondition},
@@ -448,7 +448,7 @@ func (h *modelHarness) randomStep(i int) {
 		h.beginIncarnation()
 	case 3:
 		a, _ := h.randomBatch()
-		var ops []quipu.Op
+		var ops []store.Op
 		for j := range a.Records {
 			ops = append(ops, a.Records[j].Op)
 		}

@@ -4,7 +4,8 @@ import (
 	"strings"
 	"unsafe"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
+	"github.com/quipudb/quipu/internal/store"
 )
 
 // This file implements the name cache, which holds recently used and changed names. A lookup goes from
@@ -18,11 +19,11 @@ type nameState struct {
 	revision uint64
 	expireAt int64          // log time, or 0 for no expiry
 	set      uint64         // set ID, or 0 for a counter
-	kind     quipu.NameKind // KindNone: the name is known to be absent
+	kind     store.NameKind // KindNone: the name is known to be absent
 }
 
 func (s *nameState) decimal() quipu.Decimal {
-	return quipu.Decimal{Whole: s.value, Fraction: s.fraction}
+	return quipu.NewDecimal(s.value, s.fraction)
 }
 
 // cacheEntry is a cached name. It fills one CPU cache line, so a lookup costs two CPU cache misses:
@@ -39,7 +40,7 @@ type cacheEntry struct {
 	owner      uint32 // index in nameCache.owners
 	extra      uint32 // index in nameCache.extras plus 1, or 0 for none
 	longName   uint32 // index in nameCache.longNames plus 1, or 0 if the name is inline
-	kind       quipu.NameKind
+	kind       store.NameKind
 	flags      entryFlags
 	nameLen    uint16
 	inlineName [inlineNameBytes]byte
@@ -262,16 +263,16 @@ func (c *nameCache) setState(e *cacheEntry, s nameState) {
 
 // setValue sets the value of a counter.
 func (c *nameCache) setValue(e *cacheEntry, value quipu.Decimal) {
-	e.value = value.Whole
-	if extra := c.extra(e); extra.fraction != value.Fraction {
-		extra.fraction = value.Fraction
+	e.value = value.Floor()
+	if extra := c.extra(e); extra.fraction != value.Fraction() {
+		extra.fraction = value.Fraction()
 		c.setExtra(e, extra)
 	}
 }
 
 // countIfExists returns 0 for KindNone and 1 otherwise.
-func countIfExists(k quipu.NameKind) int64 {
-	if k == quipu.KindNone {
+func countIfExists(k store.NameKind) int64 {
+	if k == store.KindNone {
 		return 0
 	}
 	return 1

@@ -1,18 +1,18 @@
 package ledger
 
 import (
-	"github.com/quipudb/quipu"
 	"github.com/quipudb/quipu/internal/naming"
+	"github.com/quipudb/quipu/internal/store"
 )
 
 // exceedsMaxNames reports whether creating the name v would take its tenant beyond the limit that the
 // current batch carries. Expired names count until they are swept, except for v itself. Hidden names are exempt.
-func (sm *machine) exceedsMaxNames(op *quipu.Op, v *nameView) bool {
+func (sm *machine) exceedsMaxNames(op *store.Op, v *nameView) bool {
 	if v.exists || v.tenant == nil || sm.maxNames == nil || naming.IsHidden(op.Name) {
 		return false
 	}
 	others := v.tenant.names.visible()
-	if v.entry.kind != quipu.KindNone {
+	if v.entry.kind != store.KindNone {
 		others--
 	}
 	limit := sm.maxNames(op.Tenant)

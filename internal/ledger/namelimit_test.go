@@ -3,7 +3,7 @@ package ledger
 import (
 	"testing"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/ledger/pebblekv"
 	"github.com/quipudb/quipu/internal/store"
 )
@@ -13,13 +13,13 @@ import (
 func TestMaxNamesWithUnsweptNames(t *testing.T) {
 	for _, reopen := range []bool{false, true} {
 		tl := newTestLedger(t, pebblekv.Options{})
-		ttl := quipu.Options{Expiry: quipu.Expiry{Mode: quipu.ExpirySet, Ms: 10}}
-		tl.exec(op(quipu.KindAdd, "a", 1, ttl), op(quipu.KindAdd, "b", 1, ttl))
+		ttl := store.Options{Expiry: store.Expiry{Mode: store.ExpirySet, Ms: 10}}
+		tl.exec(op(store.KindAdd, "a", 1, ttl), op(store.KindAdd, "b", 1, ttl))
 		tl.advanceClock(10)
 		if reopen {
 			tl.checkpointAndReopen()
 		}
-		b := batchOf(op(quipu.KindAdd, "c", 1), op(quipu.KindAdd, "a", 1), op(store.KindSweep, "b", 0), op(quipu.KindAdd, "c", 1))
+		b := batchOf(op(store.KindAdd, "c", 1), op(store.KindAdd, "a", 1), op(store.KindSweep, "b", 0), op(store.KindAdd, "c", 1))
 		b.MaxNames = func(string) int64 { return 2 }
 		tl.apply(&Entry{Type: EntryBatch, Incarnation: testIncarnation, Sequence: tl.sequence + 1, Batch: b})
 		for i, want := range []quipu.Code{quipu.CodeTooManyNames, quipu.CodeOK, quipu.CodeOK, quipu.CodeOK} {

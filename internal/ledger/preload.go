@@ -11,7 +11,6 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
-	"github.com/quipudb/quipu"
 	"github.com/quipudb/quipu/internal/ledger/kv"
 	"github.com/quipudb/quipu/internal/store"
 )
@@ -40,10 +39,10 @@ func (l *DiskLedger) Preload(entries [][]byte) error {
 		return err
 	}
 	// A name's key contains its tenant's keyspace, so load the missing tenants and list again.
-	var tenants []quipu.Op
+	var tenants []store.Op
 	for _, missing := range missingTenants {
 		for _, name := range slices.Sorted(maps.Keys(missing)) {
-			tenants = append(tenants, quipu.Op{Kind: quipu.KindStat, Tenant: name}) // no name, so only the tenant is loaded
+			tenants = append(tenants, store.Op{Kind: store.KindStat, Tenant: name}) // no name, so only the tenant is loaded
 		}
 	}
 	cachedTenants := len(l.cache.tenants)
@@ -81,7 +80,7 @@ func runParallel(n int, do func(i int) error) error {
 }
 
 // forEachOp decodes the entries and calls do for each operation that has a name.
-func forEachOp(entries [][]byte, do func(op *quipu.Op, hash uint64)) error {
+func forEachOp(entries [][]byte, do func(op *store.Op, hash uint64)) error {
 	var e Entry
 	var write decodedWrite
 	for _, data := range entries {
@@ -98,7 +97,7 @@ func forEachOp(entries [][]byte, do func(op *quipu.Op, hash uint64)) error {
 		}
 		for i := range e.Batch.Records {
 			if r := &e.Batch.Records[i]; isCall(&r.Op) {
-				write.expand(&r.Op, func(op *quipu.Op) { do(op, store.Hash(op.Tenant, op.Name)) })
+				write.expand(&r.Op, func(op *store.Op) { do(op, store.Hash(op.Tenant, op.Name)) })
 			} else if r.Op.Name != "" {
 				do(&r.Op, r.Hash)
 			}
@@ -115,7 +114,7 @@ func (l *DiskLedger) uncachedNames(entries [][]byte) (names []uncachedName, miss
 		chunk []byte // backing array for the keys
 		seen  hashSet
 	)
-	err = forEachOp(entries, func(op *quipu.Op, hash uint64) {
+	err = forEachOp(entries, func(op *store.Op, hash uint64) {
 		t := l.cache.tenants[op.Tenant]
 		if t == nil && !missingTenants[op.Tenant] {
 			missingTenants[strings.Clone(op.Tenant)] = true

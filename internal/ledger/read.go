@@ -5,7 +5,6 @@ import (
 	"slices"
 	"sync"
 
-	"github.com/quipudb/quipu"
 	"github.com/quipudb/quipu/internal/store"
 )
 
@@ -18,7 +17,7 @@ import (
 //
 // If hashes is not nil, it holds store.Hash(tenant, name) for each operation. If hints is not nil,
 // Resident fills it with each name's cache index plus 1, or 0 if the index is unknown.
-func (l *Ledger) Resident(ops []quipu.Op, hashes []uint64, hints []uint32) bool {
+func (l *Ledger) Resident(ops []store.Op, hashes []uint64, hints []uint32) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for i := range ops {
@@ -39,7 +38,7 @@ func (l *Ledger) Resident(ops []quipu.Op, hashes []uint64, hints []uint32) bool 
 
 // prefetch loads the memory that resident needs for up to prefetchWidth operations into the CPU cache. Each step has its own
 // short loop, so that its cache misses overlap. The caller must use the result.
-func (c *cache) prefetch(ops []quipu.Op, hashes []uint64) (sink uint64) {
+func (c *cache) prefetch(ops []store.Op, hashes []uint64) (sink uint64) {
 	for _, hash := range hashes {
 		sink ^= c.names.prefetch(hash)
 	}
@@ -67,7 +66,7 @@ func (c *cache) prefetch(ops []quipu.Op, hashes []uint64) (sink uint64) {
 	return sink
 }
 
-func hashOf(ops []quipu.Op, hashes []uint64, i int) uint64 {
+func hashOf(ops []store.Op, hashes []uint64, i int) uint64 {
 	if hashes != nil {
 		return hashes[i]
 	}
@@ -76,7 +75,7 @@ func hashOf(ops []quipu.Op, hashes []uint64, i int) uint64 {
 
 // Load caches the data that the operations need. The data may be evicted at any time afterwards. Load works on
 // namesPerLock operations at a time, so that a large request does not delay Apply for long.
-func (l *Ledger) Load(ctx context.Context, ops []quipu.Op) error {
+func (l *Ledger) Load(ctx context.Context, ops []store.Op) error {
 	for chunk := range slices.Chunk(ops, namesPerLock) {
 		err := l.load(ctx, func(ld *loader) error {
 			l.cache.hasOps(chunk, &ld.missing)
@@ -93,7 +92,7 @@ func (l *Ledger) Load(ctx context.Context, ops []quipu.Op) error {
 // batch whose data is mostly cached, but unlike LoadBatches it guarantees nothing. Until the next Apply, reads
 // do not evict the items and request IDs in the cache, which Apply would then fetch one by one under the lock.
 func (l *Ledger) LoadBatch(b *store.Batch) error {
-	var cold []quipu.Op
+	var cold []store.Op
 	l.mu.Lock()
 	l.cache.keepLookups = true
 	for i := range b.Records {
@@ -156,14 +155,14 @@ func (l *Ledger) unpin() {
 // TryRead executes read-only operations at a single point in time. It returns false if that would
 // require reading the storage. now is the timestamp that a new entry would have, and determines
 // Result.Now for computing TTLs. Whether a name has expired depends only on log time.
-func (l *Ledger) TryRead(now int64, ops []quipu.Op, results []quipu.Result) bool {
+func (l *Ledger) TryRead(now int64, ops []store.Op, results []store.Result) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.checkUsable() == nil && l.readCached(now, ops, results, nil)
 }
 
 // Read is like TryRead, but reads the storage if necessary.
-func (l *Ledger) Read(ctx context.Context, now int64, ops []quipu.Op, results []quipu.Result) error {
+func (l *Ledger) Read(ctx context.Context, now int64, ops []store.Op, results []store.Result) error {
 	if l.TryRead(now, ops, results) {
 		return nil
 	}
@@ -179,7 +178,7 @@ func (l *Ledger) Read(ctx context.Context, now int64, ops []quipu.Op, results []
 }
 
 // readCached executes read-only operations if all of their data is in memory. l.mu must be held.
-func (l *Ledger) readCached(now int64, ops []quipu.Op, results []quipu.Result, missing *missingKeys) bool {
+func (l *Ledger) readCached(now int64, ops []store.Op, results []store.Result, missing *missingKeys) bool {
 	if !l.cache.hasOps(ops, missing) {
 		return false
 	}

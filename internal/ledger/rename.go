@@ -3,23 +3,22 @@ package ledger
 import (
 	"slices"
 
-	"github.com/quipudb/quipu"
 	"github.com/quipudb/quipu/internal/store"
 )
 
 // lookupTarget returns the state of the new name of a rename.
-func (sm *machine) lookupTarget(op *quipu.Op) nameView {
+func (sm *machine) lookupTarget(op *store.Op) nameView {
 	return sm.lookup(op.Tenant, op.Options.NewName, store.Hash(op.Tenant, op.Options.NewName))
 }
 
 // rename moves the state of source to its new name. It takes constant time, because items and fields are stored under
 // the set ID, which moves with the state.
-func (sm *machine) rename(op *quipu.Op, source nameView, res *quipu.Result) {
+func (sm *machine) rename(op *store.Op, source nameView, res *store.Result) {
 	if !source.exists || op.Options.NewName == op.Name {
 		return
 	}
 	t, target := source.tenant, sm.lookupTarget(op)
-	if target.entry.kind != quipu.KindNone { // it may have expired
+	if target.entry.kind != store.KindNone { // it may have expired
 		sm.removeName(t, target.index)
 	}
 	sm.unlinkName(t, source.index)
@@ -45,8 +44,8 @@ type tenantName struct{ tenant, name string }
 const maxRenameSources = 8
 
 // add records op if it is a rename.
-func (r *renameSources) add(op *quipu.Op) {
-	if op.Kind != quipu.KindRename {
+func (r *renameSources) add(op *store.Op) {
+	if op.Kind != store.KindRename {
 		return
 	}
 	if *r == nil {

@@ -5,7 +5,7 @@ import (
 	"slices"
 	"testing"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/ledger/pebblekv"
 	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/store"
@@ -16,20 +16,20 @@ import (
 func TestLoadBatchesFollowsRenames(t *testing.T) {
 	for renames, wantMisses := range map[int]uint64{1: 0, maxRenameSources: 0, maxRenameSources + 1: 1} {
 		l := newMemLedger(t, Options{})
-		add := itemOp(quipu.KindAddField, "n0", "f")
+		add := itemOp(store.KindAddField, "n0", "f")
 		add.Value = quipu.Int(5)
 		l.commit(add)
 		l.reopen()
 		l.storage.ledger = nil // allows a fetch under the lock
 
-		var ops []quipu.Op
+		var ops []store.Op
 		for i := range renames {
 			add.Name = fmt.Sprint("n", i+1)
 			ops = append(ops, renameOp(fmt.Sprint("n", i), add.Name))
 		}
 		got := l.commit(append(ops, add)...)
 		if misses := l.Stats().ApplyCacheMisses; got.Value != quipu.Int(10) || misses != wantMisses {
-			t.Errorf("%d renames: got the value %d and %d cache misses, want 10 and %d", renames, got.Value.Whole, misses, wantMisses)
+			t.Errorf("%d renames: got the value %d and %d cache misses, want 10 and %d", renames, got.Value.Floor(), misses, wantMisses)
 		}
 	}
 }
@@ -39,7 +39,7 @@ func TestLoadBatchesFollowsRenames(t *testing.T) {
 func TestReadAheadAfterRenames(t *testing.T) {
 	const maxFetches = 600
 	for _, fields := range []int{1, 5000} {
-		var setup, ops []quipu.Op
+		var setup, ops []store.Op
 		for hash, bytes := 0, 0; bytes < limit.ShardBatchBytes; hash++ {
 			name, first := fmt.Sprint("h", hash), len(ops)
 			for i := 0; hash == 0 && i < maxRenameSources; i++ {
@@ -47,7 +47,7 @@ func TestReadAheadAfterRenames(t *testing.T) {
 			}
 			ops = append(ops, renameOp(name, "target"))
 			for i := range fields {
-				add := itemOp(quipu.KindAddField, name, fmt.Sprint(i))
+				add := itemOp(store.KindAddField, name, fmt.Sprint(i))
 				add.Value = quipu.Int(5)
 				setup = append(setup, add)
 				add.Name = "target"
@@ -80,7 +80,7 @@ func TestReadAheadAfterRenames(t *testing.T) {
 				fields, evaluateFetches, cl.memory.fetches, maxFetches)
 		}
 		for i := range ops {
-			if got := e.Batch.Results[i].Value.Whole; ops[i].Kind == quipu.KindAddField && got != 10 {
+			if got := e.Batch.Results[i].Value.Floor(); ops[i].Kind == store.KindAddField && got != 10 {
 				t.Fatalf("%d fields: operation %d: got %d, want 10", fields, i, got)
 			}
 		}
@@ -90,21 +90,21 @@ func TestReadAheadAfterRenames(t *testing.T) {
 // TestRenameOfExpiredNames checks that a rename treats names as absent if they have expired but have not been swept.
 func TestRenameOfExpiredNames(t *testing.T) {
 	tl := newTestLedger(t, pebblekv.Options{})
-	ttl := quipu.Options{Expiry: quipu.Expiry{Mode: quipu.ExpirySet, Ms: 10}}
-	tl.exec(op(quipu.KindSet, "expired", 1, ttl), op(quipu.KindSet, "source", 2),
-		itemOp(quipu.KindAddField, "target", "f"), op(quipu.KindExpire, "target", 0, ttl))
+	ttl := store.Options{Expiry: store.Expiry{Mode: store.ExpirySet, Ms: 10}}
+	tl.exec(op(store.KindSet, "expired", 1, ttl), op(store.KindSet, "source", 2),
+		itemOp(store.KindAddField, "target", "f"), op(store.KindExpire, "target", 0, ttl))
 	tl.checkpointAndReopen()
 	tl.advanceClock(10)
 
 	var moved []bool
 	for _, source := range []string{"expired", "source"} {
-		rename := op(quipu.KindRename, source, 0, quipu.Options{If: quipu.Precondition{Kind: quipu.IfItemAbsent}})
+		rename := op(store.KindRename, source, 0, store.Options{If: store.Precondition{Kind: store.IfItemAbsent}})
 		rename.Options.NewName = "target"
 		moved = append(moved, tl.exec(rename).Changed)
 	}
 	tl.checkpointAndReopen()
 	size, err := tl.Size(t.Context(), quipu.DefaultTenant)
-	got := tl.read(op(quipu.KindGet, "target", 0))
+	got := tl.read(op(store.KindGet, "target", 0))
 	if err != nil || !slices.Equal(moved, []bool{false, true}) || got.Value != quipu.Int(2) || size != 1 {
 		t.Errorf("got moves %v, %+v and %d names (error %v), want only the second move, the value 2 and 1 name", moved, got, size, err)
 	}

@@ -1,7 +1,6 @@
 package ledger
 
 import (
-	"github.com/quipudb/quipu"
 	"github.com/quipudb/quipu/internal/ledger/kv"
 	"github.com/quipudb/quipu/internal/store"
 )
@@ -17,7 +16,7 @@ import (
 
 // idGenerations returns how many ID generations may hold id, counting down from the current generation. An
 // opaque key may be in the current or the previous generation. A UUIDv7 does not use them, and has one key.
-func idGenerations(id *quipu.RequestID) uint64 {
+func idGenerations(id *store.RequestID) uint64 {
 	if id.IsUUIDv7 {
 		return 1
 	}
@@ -25,7 +24,7 @@ func idGenerations(id *quipu.RequestID) uint64 {
 }
 
 // appendIDKey appends the key of op's request ID. UUIDv7s ignore generation.
-func (c *cache) appendIDKey(dst []byte, op *quipu.Op, tenantID, generation uint64) []byte {
+func (c *cache) appendIDKey(dst []byte, op *store.Op, tenantID, generation uint64) []byte {
 	id := &op.Options.ID
 	if id.IsUUIDv7 {
 		return appendUUIDKey(dst, c.meta.rewoundWatermarks.generation(id.Time()), tenantID, id.Ordinal, id.Key, op.Name)
@@ -35,7 +34,7 @@ func (c *cache) appendIDKey(dst []byte, op *quipu.Op, tenantID, generation uint6
 
 // lookupID returns the receipt stored under op's request ID, or nil if the ID is unused. The ID must not have
 // expired. lookupID reads the storage on a cache miss.
-func (c *cache) lookupID(op *quipu.Op, hash uint64) *store.Receipt {
+func (c *cache) lookupID(op *store.Op, hash uint64) *store.Receipt {
 	t := c.tenant(op.Tenant)
 	if t == nil {
 		return nil
@@ -49,7 +48,7 @@ func (c *cache) lookupID(op *quipu.Op, hash uint64) *store.Receipt {
 }
 
 // idValue returns the value of op's request ID in the given ID generation or the one before it, or nil.
-func (c *cache) idValue(op *quipu.Op, hash, tenantID, newest uint64) (value []byte) {
+func (c *cache) idValue(op *store.Op, hash, tenantID, newest uint64) (value []byte) {
 	id := &op.Options.ID
 	for age := uint64(0); age < idGenerations(id) && value == nil; age++ {
 		value = c.changedID(op, idHash(id, hash), tenantID, newest-age)
@@ -71,7 +70,7 @@ func (c *cache) idValue(op *quipu.Op, hash, tenantID, newest uint64) (value []by
 
 // changedID returns the value of one key of a request ID from the change sets, or nil. It builds the key only
 // if idHash matches, which almost never happens for a new ID.
-func (c *cache) changedID(op *quipu.Op, idHash, tenantID, generation uint64) []byte {
+func (c *cache) changedID(op *store.Op, idHash, tenantID, generation uint64) []byte {
 	id := &op.Options.ID
 	for _, changes := range [...]*changeSet{c.current, c.frozen} {
 		if changes == nil || id.IsUUIDv7 && changes.ids.allBefore(id.Key) || !changes.ids.mayContain(idHash) {
@@ -86,7 +85,7 @@ func (c *cache) changedID(op *quipu.Op, idHash, tenantID, generation uint64) []b
 }
 
 // mayBeStored reports whether the last checkpoint may contain one key of a request ID.
-func (c *cache) mayBeStored(id *quipu.RequestID, tenantID, generation uint64) bool {
+func (c *cache) mayBeStored(id *store.RequestID, tenantID, generation uint64) bool {
 	if id.IsUUIDv7 {
 		return tenantID <= c.saved.lastTenantID && c.storage.MayContainID(id.Key)
 	}
@@ -94,7 +93,7 @@ func (c *cache) mayBeStored(id *quipu.RequestID, tenantID, generation uint64) bo
 }
 
 // addID records op's request ID and receipt in the current change set.
-func (c *cache) addID(op *quipu.Op, hash, tenantID, generation uint64, r *store.Receipt) {
+func (c *cache) addID(op *store.Op, hash, tenantID, generation uint64, r *store.Receipt) {
 	c.scratch = c.appendIDKey(c.scratch[:0], op, tenantID, generation)
 	var value [maxIDValueBytes]byte
 	v := appendIDValue(value[:0], r, op.Options.ID.Time())

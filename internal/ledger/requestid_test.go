@@ -10,18 +10,18 @@ import (
 	"slices"
 	"testing"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/ledger/kv"
 	"github.com/quipudb/quipu/internal/ledger/pebblekv"
 	"github.com/quipudb/quipu/internal/store"
 )
 
 // addWithUUID returns an add whose request ID is a random UUIDv7 with the given timestamp.
-func addWithUUID(rng *rand.Rand, name string, time int64) quipu.Op {
+func addWithUUID(rng *rand.Rand, name string, time int64) store.Op {
 	var b [16]byte
 	binary.BigEndian.PutUint64(b[:], uint64(time)<<16|7<<12|rng.Uint64()&0xfff) // timestamp, version 7
 	binary.BigEndian.PutUint64(b[8:], 2<<62|rng.Uint64()>>2)                    // variant 2
-	return op(quipu.KindAdd, name, 1, quipu.Options{ID: quipu.RequestID{Key: string(b[:]), IsUUIDv7: true}})
+	return op(store.KindAdd, name, 1, store.Options{ID: store.RequestID{Key: string(b[:]), IsUUIDv7: true}})
 }
 
 // TestNewIDsAvoidDisk checks that new request IDs rarely cause a disk read, even if one client's clock
@@ -30,12 +30,12 @@ func TestNewIDsAvoidDisk(t *testing.T) {
 	tl := newTestLedger(t, pebblekv.Options{TableBytes: 32 << 10})
 	rng := rand.New(rand.NewPCG(1, 2))
 	const clockSkewMs = 4_000 // several checkpoints ahead, but within the max clock skew
-	tl.exec(op(quipu.KindSet, "x", 0))
-	var sent []quipu.Op
+	tl.exec(op(store.KindSet, "x", 0))
+	var sent []store.Op
 	for round := range 8 {
 		for range 20 {
 			tl.now += 10
-			var ops []quipu.Op
+			var ops []store.Op
 			for range 50 {
 				time := tl.now - rng.Int64N(20)
 				if rng.IntN(50) == 0 {
@@ -52,7 +52,7 @@ func TestNewIDsAvoidDisk(t *testing.T) {
 		if round == 4 {
 			tl.checkpointAndReopen()
 			tl.advanceClock(1 << 16) // the IDs of about one minute have no filter after a restart
-			tl.exec(op(quipu.KindAdd, "x", 0))
+			tl.exec(op(store.KindAdd, "x", 0))
 		}
 	}
 	if misses := tl.Stats().ApplyCacheMisses; misses > 30 {
@@ -76,7 +76,7 @@ func TestPurgeExpiredIDs(t *testing.T) {
 	tl := newTestLedger(t, pebblekv.Options{})
 	rng := rand.New(rand.NewPCG(1, 2))
 	withUUID := addWithUUID(rng, "x", tl.now)
-	opaque := op(quipu.KindAdd, "x", 1, quipu.Options{ID: quipu.RequestID{Key: "key"}})
+	opaque := op(store.KindAdd, "x", 1, store.Options{ID: store.RequestID{Key: "key"}})
 	tl.exec(withUUID, opaque)
 	tl.checkpointAndReopen()
 
@@ -95,7 +95,7 @@ func TestPurgeExpiredIDs(t *testing.T) {
 	// The reopened ledger has lost the log entries applied during the checkpoint. Rewind and redo the
 	// retries, as log replay would.
 	tl.now, tl.sequence = before, 1
-	for _, o := range []quipu.Op{withUUID, opaque} {
+	for _, o := range []store.Op{withUUID, opaque} {
 		if r := tl.exec(o); !r.Replayed {
 			t.Fatalf("retry during log replay: got %+v, want Replayed", r)
 		}
@@ -117,7 +117,7 @@ func TestPurgeExpiredIDs(t *testing.T) {
 // fail if the results remained.
 func TestEndedIncarnation(t *testing.T) {
 	tl := newTestLedger(t, pebblekv.Options{})
-	tl.exec(op(quipu.KindAdd, "x", 1))
+	tl.exec(op(store.KindAdd, "x", 1))
 	tl.checkpointAndReopen()
 	for i := range byte(3) {
 		tl.apply(&Entry{Type: EntryBegin, Incarnation: [16]byte{2, i}, Node: "n"})
@@ -133,12 +133,12 @@ func TestEndedIncarnation(t *testing.T) {
 // restart, including the rejections within a coalesced record.
 func TestCachedResultsSurviveRestart(t *testing.T) {
 	tl := newTestLedger(t, pebblekv.Options{})
-	withTTL := quipu.Options{Expiry: quipu.Expiry{Mode: quipu.ExpirySet, Ms: 1e6}}
-	tl.exec(op(quipu.KindSet, "x", math.MaxInt64-2), op(quipu.KindSet, "y", 5, withTTL))
+	withTTL := store.Options{Expiry: store.Expiry{Mode: store.ExpirySet, Ms: 1e6}}
+	tl.exec(op(store.KindSet, "x", math.MaxInt64-2), op(store.KindSet, "y", 5, withTTL))
 	b := new(store.Batch)
 	b.Reset()
-	for _, o := range []quipu.Op{op(quipu.KindAdd, "x", 2), op(quipu.KindAdd, "x", 1), op(quipu.KindAdd, "x", -7),
-		op(quipu.KindAdd, "y", 1), itemOp(quipu.KindAddItem, "y", "i"), op(quipu.KindDelete, "y", 0), op(quipu.KindReset, "z", 0)} {
+	for _, o := range []store.Op{op(store.KindAdd, "x", 2), op(store.KindAdd, "x", 1), op(store.KindAdd, "x", -7),
+		op(store.KindAdd, "y", 1), itemOp(store.KindAddItem, "y", "i"), op(store.KindDelete, "y", 0), op(store.KindReset, "z", 0)} {
 		b.Add(&o, store.Hash(o.Tenant, o.Name), true /* coalesce */)
 	}
 	tl.sequence++
@@ -161,7 +161,7 @@ func TestCachedResultsSurviveRestart(t *testing.T) {
 func TestFreezeResults(t *testing.T) {
 	var inc incarnation
 	results := func(value int64) []store.RecordResult {
-		return []store.RecordResult{{Result: quipu.Result{Value: quipu.Int(value)}}}
+		return []store.RecordResult{{Result: store.Result{Value: quipu.Int(value)}}}
 	}
 	const frozenGeneration = 7
 	inc.cacheResults(1, results(5), frozenGeneration)

@@ -5,21 +5,22 @@ import (
 	"fmt"
 	"testing"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/ledger/pebblekv"
+	"github.com/quipudb/quipu/internal/store"
 )
 
 // TestRewind checks what survives a jump of log time and its rewind. The results must not depend on
 // whether checkpoints have stored the names or purged the forgotten request IDs.
 func TestRewind(t *testing.T) {
 	const jump = 100 * testRetentionMs
-	addWithUUID := func(ms int64) quipu.Op {
+	addWithUUID := func(ms int64) store.Op {
 		var b [16]byte
 		binary.BigEndian.PutUint64(b[:], uint64(ms)<<16|7<<12)
-		return op(quipu.KindAdd, "c", 1, quipu.Options{ID: quipu.RequestID{Key: string(b[:]), IsUUIDv7: true}})
+		return op(store.KindAdd, "c", 1, store.Options{ID: store.RequestID{Key: string(b[:]), IsUUIDv7: true}})
 	}
-	addWithTTL := func(name string, ms int64) quipu.Op {
-		return op(quipu.KindAdd, name, 1, quipu.Options{Expiry: quipu.Expiry{Mode: quipu.ExpirySet, Ms: ms}})
+	addWithTTL := func(name string, ms int64) store.Op {
+		return op(store.KindAdd, name, 1, store.Options{Expiry: store.Expiry{Mode: store.ExpirySet, Ms: ms}})
 	}
 	for checkpoints := range 1 << 3 { // each bit enables one checkpoint
 		t.Run(fmt.Sprintf("checkpoints=%03b", checkpoints), func(t *testing.T) {
@@ -29,14 +30,14 @@ func TestRewind(t *testing.T) {
 					l.checkpointAndReopen()
 				}
 			}
-			expect := func(what string, o quipu.Op, code quipu.Code, replayed bool) {
+			expect := func(what string, o store.Op, code quipu.Code, replayed bool) {
 				t.Helper()
 				if got := l.exec(o); got.Code != code || got.Replayed != replayed {
 					t.Errorf("%s: got %v, replayed %v; want %v, replayed %v", what, got.Code, got.Replayed, code, replayed)
 				}
 			}
 			old, postdated, ahead := addWithUUID(testStartTime), addWithUUID(testStartTime+4000), addWithUUID(testStartTime+jump)
-			key := op(quipu.KindAdd, "c", 1, quipu.Options{ID: quipu.RequestID{Key: "key"}})
+			key := op(store.KindAdd, "c", 1, store.Options{ID: store.RequestID{Key: "key"}})
 			l.exec(old, postdated, addWithTTL("expired", jump/2), addWithTTL("live", 2*jump))
 			checkpoint(0)
 			l.advanceClock(jump)
@@ -51,7 +52,7 @@ func TestRewind(t *testing.T) {
 			if got := l.LogTime(); got != testStartTime+1000 {
 				t.Fatalf("got log time %d, want %d", got, testStartTime+1000)
 			}
-			if l.read(op(quipu.KindGet, "expired", 0)).Existed || !l.read(op(quipu.KindGet, "live", 0)).Existed {
+			if l.read(op(store.KindGet, "expired", 0)).Existed || !l.read(op(store.KindGet, "live", 0)).Existed {
 				t.Error("the expired name exists, or the live name does not")
 			}
 			expect("forgotten UUIDv7", old, quipu.CodeIDExpired, false)

@@ -5,7 +5,7 @@ import (
 	"errors"
 	"time"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/store"
 )
@@ -57,7 +57,7 @@ func (tx *transaction) rollBack(to *callSavepoint) {
 
 // run evaluates tx.call. It returns the effects, which are valid until the next call, and their cost in Batch.Bytes. The writes
 // remain applied if the code is CodeOK.
-func (tx *transaction) run(op *quipu.Op, evaluator store.Evaluator, maxBytes int) (fx effects, bytes int) {
+func (tx *transaction) run(op *store.Op, evaluator store.Evaluator, maxBytes int) (fx effects, bytes int) {
 	tx.running, tx.tenant, tx.maxBytes, tx.overflow = true, op.Tenant, maxBytes, tx.fork.round.overflowCode(op)
 	tx.writes, tx.bytes, tx.readTime, tx.failure = tx.writes[:0], 0, 0, quipu.CodeOK
 	tx.skipped, tx.readRemotely = 0, false
@@ -129,18 +129,18 @@ func (tx *transaction) recoverFailure() {
 func (tx *transaction) Now() int64 { return tx.fork.meta.time }
 
 // Do implements store.Tx.
-func (tx *transaction) Do(ops []quipu.Op, allOrNothing bool, results []quipu.Result) {
+func (tx *transaction) Do(ops []store.Op, allOrNothing bool, results []store.Result) {
 	if tx.failure == quipu.CodeOK {
 		tx.do(ops, allOrNothing, results)
 	}
 	if tx.failure != quipu.CodeOK {
 		for i := range ops {
-			results[i] = quipu.Result{Code: tx.failure}
+			results[i] = store.Result{Code: tx.failure}
 		}
 	}
 }
 
-func (tx *transaction) do(ops []quipu.Op, allOrNothing bool, results []quipu.Result) {
+func (tx *transaction) do(ops []store.Op, allOrNothing bool, results []store.Result) {
 	defer tx.recoverFailure()
 	var start callSavepoint
 	for i := 0; i < len(ops) && tx.failure == quipu.CodeOK; i++ {
@@ -166,19 +166,19 @@ func (tx *transaction) do(ops []quipu.Op, allOrNothing bool, results []quipu.Res
 	}
 }
 
-func (tx *transaction) allows(op *quipu.Op) bool {
+func (tx *transaction) allows(op *store.Op) bool {
 	return op.Tenant == tx.tenant && isAllowedInCall(op)
 }
 
 // apply runs one operation. If it fails, the caller must roll back.
-func (tx *transaction) apply(op *quipu.Op) quipu.Result {
+func (tx *transaction) apply(op *store.Op) store.Result {
 	f := tx.fork
 	if !tx.allows(op) {
-		return quipu.Result{Code: quipu.CodeInvalid}
+		return store.Result{Code: quipu.CodeInvalid}
 	}
 	if !supports(f.meta.version, op) {
 		tx.fail(quipu.CodeNotReady)
-		return quipu.Result{Code: quipu.CodeNotReady}
+		return store.Result{Code: quipu.CodeNotReady}
 	}
 	if op.Kind.IsRead() {
 		return f.applyOp(op, store.Hash(op.Tenant, op.Name))
@@ -187,23 +187,23 @@ func (tx *transaction) apply(op *quipu.Op) quipu.Result {
 	offset := len(tx.writes)
 	tx.writes = appendWrite(tx.writes, op)
 	if !f.write.next(&decoder{data: tx.writes[offset:]}, tx.tenant) {
-		return quipu.Result{Code: quipu.CodeInvalid}
+		return store.Result{Code: quipu.CodeInvalid}
 	}
 	tx.bytes += store.MaxEncodedOpSize(op)
 	return f.applyWrite()
 }
 
 // aborted returns the result of an operation whose all-or-nothing group has failed.
-func (tx *transaction) aborted(op *quipu.Op) quipu.Result {
+func (tx *transaction) aborted(op *store.Op) store.Result {
 	if !tx.allows(op) {
-		return quipu.Result{Code: quipu.CodeAborted}
+		return store.Result{Code: quipu.CodeAborted}
 	}
 	return tx.fork.reject(op, store.Hash(op.Tenant, op.Name), quipu.CodeAborted)
 }
 
 // List implements store.Tx.
 func (tx *transaction) List(req store.ListRequest) (page store.ListPage, err error) {
-	if req.Target != store.ListItems || !tx.allows(&quipu.Op{Kind: quipu.KindStat, Tenant: req.Tenant, Name: req.Name}) {
+	if req.Target != store.ListItems || !tx.allows(&store.Op{Kind: store.KindStat, Tenant: req.Tenant, Name: req.Name}) {
 		return page, quipu.Invalid("list", "must select the items or fields of a name in the call's tenant")
 	}
 	if tx.failure == quipu.CodeOK {

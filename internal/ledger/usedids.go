@@ -6,7 +6,6 @@ import (
 	"maps"
 	"slices"
 
-	"github.com/quipudb/quipu"
 	"github.com/quipudb/quipu/internal/ledger/kv"
 	"github.com/quipudb/quipu/internal/store"
 )
@@ -169,7 +168,7 @@ func (l *Ledger) fillIDPage(ctx context.Context, page *store.UsedIDPage, ids []e
 
 // decodeIDKey is the reverse of appendUUIDKey and appendOpaqueKey. It returns the generation only for
 // a UUIDv7.
-func decodeIDKey(key []byte) (id quipu.RequestID, generation, tenant uint64, name string, err error) {
+func decodeIDKey(key []byte) (id store.RequestID, generation, tenant uint64, name string, err error) {
 	d := decoder{data: key}
 	id.IsUUIDv7 = d.byte() == kv.PrefixUUID
 	if id.IsUUIDv7 {

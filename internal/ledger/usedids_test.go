@@ -6,8 +6,9 @@ import (
 	"sync/atomic"
 	"testing"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/ledger/pebblekv"
+	"github.com/quipudb/quipu/internal/store"
 )
 
 // TestUsedIDsDuringApply checks that UsedIDs lists at least as many request IDs as existed before its
@@ -55,9 +56,9 @@ func TestUsedIDsDuringApply(t *testing.T) {
 // for the names of the other tenants.
 func TestUsedIDsOfDropAll(t *testing.T) {
 	tl := newTestLedger(t, pebblekv.Options{})
-	withID := quipu.Options{ID: quipu.RequestID{Key: "key"}}
-	dropAll := quipu.Op{Kind: quipu.KindDropAll, Options: &withID}
-	tl.exec(dropAll, op(quipu.KindAdd, "x", 1, withID))
+	withID := store.Options{ID: store.RequestID{Key: "key"}}
+	dropAll := store.Op{Kind: store.KindDropAll, Options: &withID}
+	tl.exec(dropAll, op(store.KindAdd, "x", 1, withID))
 	tl.checkpointAndReopen()
 	tl.load(dropAll)
 	page, err := tl.UsedIDs(t.Context(), "", 10)

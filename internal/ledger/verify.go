@@ -7,10 +7,11 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/ledger/kv"
 	"github.com/quipudb/quipu/internal/ledger/pebblekv"
 	"github.com/quipudb/quipu/internal/naming"
+	"github.com/quipudb/quipu/internal/store"
 )
 
 // Report summarizes the state that Verify read.
@@ -136,10 +137,10 @@ func (v *verifier) checkTenant(tenantName string, t tenantState) error {
 		switch {
 		case naming.IsHidden(name):
 			r.HiddenNames++
-		case s.kind == quipu.KindItems:
+		case s.kind == store.KindItems:
 			r.Sets++
 			r.Items += s.value
-		case s.kind == quipu.KindHash:
+		case s.kind == store.KindHash:
 			r.Hashes++
 			r.Fields += s.value
 		default:
@@ -163,7 +164,7 @@ func (v *verifier) checkTenant(tenantName string, t tenantState) error {
 
 // checkName checks a name's items or fields, and its key in the expiry index.
 func (v *verifier) checkName(tenantName string, keyspace uint64, name string, s *nameState) error {
-	if s.kind != quipu.KindCounter {
+	if s.kind != store.KindCounter {
 		n, err := v.countItems(keyspace, s)
 		if err != nil {
 			return fmt.Errorf("%s %q of tenant %q: %w", s.kind, name, tenantName, err)
@@ -189,7 +190,7 @@ func (v *verifier) countItems(keyspace uint64, s *nameState) (n int64, err error
 	span := kv.Range{Start: appendItemKey(nil, keyspace, s.set, ""), End: appendItemKey(nil, keyspace, s.set+1, "")}
 	err = v.disk.Scan(span, func(_, value []byte) error {
 		n++
-		if hasNumber := len(value) > 0; hasNumber != (s.kind == quipu.KindHash) {
+		if hasNumber := len(value) > 0; hasNumber != (s.kind == store.KindHash) {
 			return ErrMalformed
 		}
 		_, err := decodeFieldValue(value)

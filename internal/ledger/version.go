@@ -3,7 +3,8 @@ package ledger
 import (
 	"sync/atomic"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
+	"github.com/quipudb/quipu/internal/store"
 )
 
 // The ledger version selects the rules that a log may use. An EntryVersion raises it once all members support the new
@@ -15,14 +16,14 @@ var (
 	// MaxVersion is the highest version that this build supports.
 	MaxVersion uint64 = firstVersion
 	// RequiredVersion returns the version that introduced an operation.
-	RequiredVersion = func(*quipu.Op) uint64 { return firstVersion }
+	RequiredVersion = func(*store.Op) uint64 { return firstVersion }
 )
 
 // firstVersion is the version of an empty ledger.
 const firstVersion = 1
 
 // supports reports whether a log with the given version may contain op.
-func supports(version uint64, op *quipu.Op) bool {
+func supports(version uint64, op *store.Op) bool {
 	return version >= MaxVersion || version >= RequiredVersion(op)
 }
 
@@ -40,7 +41,7 @@ type VersionGate struct {
 }
 
 // Allows reports whether the log is known to support all of ops. It never blocks.
-func (g *VersionGate) Allows(ops []quipu.Op) bool {
+func (g *VersionGate) Allows(ops []store.Op) bool {
 	version := max(g.known.Load(), firstVersion)
 	for i := 0; i < len(ops) && version < MaxVersion; i++ {
 		if !supports(version, &ops[i]) {
@@ -52,7 +53,7 @@ func (g *VersionGate) Allows(ops []quipu.Op) bool {
 
 // Check returns quipu.ErrNotReady unless the log supports all of ops. If that is not known yet, Check calls version, which
 // returns the log's committed version or any lower number.
-func (g *VersionGate) Check(ops []quipu.Op, version func() uint64) error {
+func (g *VersionGate) Check(ops []store.Op, version func() uint64) error {
 	if known := g.known.Load(); !g.Allows(ops) {
 		g.known.CompareAndSwap(known, max(known, version()))
 	}

@@ -5,7 +5,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/store"
 )
 
@@ -15,28 +15,28 @@ func TestNextVersion(t *testing.T) {
 	current, required := MaxVersion, RequiredVersion
 	defer func() { MaxVersion, RequiredVersion = current, required }()
 	MaxVersion++
-	RequiredVersion = func(o *quipu.Op) uint64 {
+	RequiredVersion = func(o *store.Op) uint64 {
 		if o.Name == "next" {
 			return current + 1
 		}
 		return required(o)
 	}
 
-	old, next := op(quipu.KindAdd, "old", 1), op(quipu.KindAdd, "next", 1)
+	old, next := op(store.KindAdd, "old", 1), op(store.KindAdd, "next", 1)
 	cl := newCallLedger(t, procedures{"next": incrementThen(func(tx store.Tx) string { do(tx, next); return "" })})
 	var gate VersionGate
-	if err := gate.Check([]quipu.Op{old, next}, cl.Version); !errors.Is(err, quipu.ErrNotReady) || !gate.Allows([]quipu.Op{old}) {
+	if err := gate.Check([]store.Op{old, next}, cl.Version); !errors.Is(err, quipu.ErrNotReady) || !gate.Allows([]store.Op{old}) {
 		t.Errorf("before the upgrade: got %v, want only the new operation to be rejected", err)
 	}
 	cl.expect("not-ready", callOp("next"))
 
 	cl.apply(&Entry{Index: cl.meta.index + 1, Type: EntryVersion, Version: MaxVersion})
 	for _, version := range []func() uint64{cl.Version, func() uint64 { return 0 }} { // a failed query does not close the gate
-		if err := gate.Check([]quipu.Op{old, next}, version); err != nil {
+		if err := gate.Check([]store.Op{old, next}, version); err != nil {
 			t.Errorf("after the upgrade: %v", err)
 		}
 	}
-	if r := cl.expect("ok, ok", callOp("next"), op(quipu.KindGet, "n", 0)); r[1].Value != quipu.Int(1) {
+	if r := cl.expect("ok, ok", callOp("next"), op(store.KindGet, "n", 0)); r[1].Value != quipu.Int(1) {
 		t.Errorf("got the value %v, want 1, because the rejected call must have no effect", r[1].Value)
 	}
 

@@ -2,7 +2,11 @@
 // the default. If users can exceed a limit, list it in docs/reference/limits.md.
 package limit
 
-import "time"
+import (
+	"time"
+
+	"github.com/quipudb/quipu/internal/store"
+)
 
 const (
 	// BodyBytes is the maximum size of an HTTP request body.
@@ -61,7 +65,7 @@ const (
 	// EffectsBytes limits the encoded writes and the reply of one procedure call together.
 	EffectsBytes = 256 << 10
 	// StoredReplyBytes limits the reply of a procedure call that has a request ID, because it is stored with the ID.
-	StoredReplyBytes = 4 << 10
+	StoredReplyBytes = store.MaxReplyBytes
 	// CallSkippedItems limits the removed items and fields that the listings of one procedure call skip. They remain in memory until
 	// the next checkpoint.
 	CallSkippedItems = 100_000

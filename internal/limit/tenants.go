@@ -12,7 +12,8 @@ import (
 
 	"golang.org/x/time/rate"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
+	"github.com/quipudb/quipu/internal/store"
 )
 
 // PerTenant maps tenants to limits. The key AnyTenant holds the limit of each tenant without an entry.
@@ -124,7 +125,7 @@ func (e *RateError) Error() string {
 //
 // A limiter holds the tokens of one second. A request that needs more is admitted when the limiter is full,
 // and leaves it in debt. Requests of any size can therefore succeed, and the average rate holds.
-func (t *Tenants) Admit(ops []quipu.Op) *RateError {
+func (t *Tenants) Admit(ops []store.Op) *RateError {
 	rates := t.load().rates
 	if len(rates) == 0 {
 		return nil

@@ -9,10 +9,11 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
+	"github.com/quipudb/quipu/internal/store"
 )
 
-func ops(tenant string, n int) []quipu.Op { return slices.Repeat([]quipu.Op{{Tenant: tenant}}, n) }
+func ops(tenant string, n int) []store.Op { return slices.Repeat([]store.Op{{Tenant: tenant}}, n) }
 
 func TestPerTenant(t *testing.T) {
 	p := PerTenant{"a": 5, "free": 0, AnyTenant: 9}
@@ -27,7 +28,7 @@ func TestAdmit(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var limits Tenants
 		limits.Set(PerTenant{"free": 0, AnyTenant: 100}, nil)
-		expect := func(step string, ops []quipu.Op, want time.Duration) {
+		expect := func(step string, ops []store.Op, want time.Duration) {
 			t.Helper()
 			got := time.Duration(0)
 			if err := limits.Admit(ops); err != nil {

@@ -12,7 +12,7 @@ import (
 
 	"github.com/cespare/xxhash/v2"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/naming"
 	"github.com/quipudb/quipu/internal/store"
 )
@@ -75,32 +75,32 @@ type Calendar struct {
 // Watch returns a watch that fails if, since the read, the tenant has been deleted or a field of CalendarHash has
 // changed. Every group that depends on the calendar must have this watch. The calendar must be fixed.
 func (c *Calendar) Watch() store.Watch {
-	return store.Watch{Tenant: c.Tenant, Name: CalendarHash, If: quipu.Precondition{Kind: quipu.IfRevision, Revision: c.Revision}}
+	return store.Watch{Tenant: c.Tenant, Name: CalendarHash, If: store.Precondition{Kind: store.IfRevision, Revision: c.Revision}}
 }
 
 // CloseOp returns the operation that sets ClosedBefore. It must be committed with the watch.
-func (c *Calendar) CloseOp(before time.Time) quipu.Op {
+func (c *Calendar) CloseOp(before time.Time) store.Op {
 	return c.SetOp(closedField, before.UnixMilli())
 }
 
 // ErasureOp returns the operation that sets HasErasures, and makes the watches of earlier reads fail. It must be committed
 // with the watch.
-func (c *Calendar) ErasureOp() quipu.Op {
-	return calendarOp(quipu.KindAddField, c.Tenant, erasuresField, 1)
+func (c *Calendar) ErasureOp() store.Op {
+	return calendarOp(store.KindAddField, c.Tenant, erasuresField, 1)
 }
 
 // GetOp returns the operation that reads a field of CalendarHash.
-func (c *Calendar) GetOp(field string) quipu.Op {
-	return calendarOp(quipu.KindGetField, c.Tenant, field, 0)
+func (c *Calendar) GetOp(field string) store.Op {
+	return calendarOp(store.KindGetField, c.Tenant, field, 0)
 }
 
 // SetOp returns the operation that sets a field of CalendarHash. It must be committed with a watch.
-func (c *Calendar) SetOp(field string, value int64) quipu.Op {
-	return calendarOp(quipu.KindSetField, c.Tenant, field, value)
+func (c *Calendar) SetOp(field string, value int64) store.Op {
+	return calendarOp(store.KindSetField, c.Tenant, field, value)
 }
 
-func calendarOp(kind quipu.Kind, tenant, field string, value int64) quipu.Op {
-	return quipu.Op{Kind: kind, Tenant: tenant, Name: CalendarHash, Member: field, Value: quipu.Int(value)}
+func calendarOp(kind store.Kind, tenant, field string, value int64) store.Op {
+	return store.Op{Kind: kind, Tenant: tenant, Name: CalendarHash, Member: field, Value: quipu.Int(value)}
 }
 
 var errOldFormat = &quipu.Error{Code: quipu.CodeWrongKind, Message: "the tenant's usage history and quotas are in the format of an " +
@@ -108,20 +108,20 @@ var errOldFormat = &quipu.Error{Code: quipu.CodeWrongKind, Message: "the tenant'
 
 // ReadCalendar returns a tenant's calendar. It writes nothing.
 func ReadCalendar(ctx context.Context, r store.Reader, cfg *Config, tenant string) (*Calendar, error) {
-	get := func(field string) quipu.Op { return calendarOp(quipu.KindGetField, tenant, field, 0) }
+	get := func(field string) store.Op { return calendarOp(store.KindGetField, tenant, field, 0) }
 	results, err := ReadAll(ctx, r, get(ZoneField), get(closedField), get(erasuresField))
 	if errors.Is(err, quipu.ErrWrongKind) {
 		return nil, errOldFormat
 	} else if err != nil {
 		return nil, err
 	}
-	zone, closed, erasures := &results[0], results[1].Value.Whole, results[2].Value.Whole
+	zone, closed, erasures := &results[0], results[1].Value.Floor(), results[2].Value.Floor()
 	if zone.Existed && !zone.MemberExisted {
 		return nil, errOldFormat
 	}
 	c := &Calendar{Tenant: tenant, Now: time.UnixMilli(zone.Now), Fixed: zone.Existed, HasErasures: erasures > 0, Revision: zone.Revision}
 	if c.Fixed {
-		c.Location, err = storedZone(ctx, r, tenant, zone.Value.Whole)
+		c.Location, err = storedZone(ctx, r, tenant, zone.Value.Floor())
 	} else {
 		c.Location, err = LoadZone(cmp.Or(cfg.TimeZone, "UTC"))
 	}
@@ -139,7 +139,7 @@ func storedZone(ctx context.Context, r store.Reader, tenant string, hash int64) 
 		return loc.(*time.Location), nil
 	}
 	var name string
-	req := store.ListRequest{Target: store.ListItems, Kind: quipu.KindHash, Tenant: tenant, Name: CalendarHash, Prefix: zoneNamePrefix}
+	req := store.ListRequest{Target: store.ListItems, Kind: store.KindHash, Tenant: tenant, Name: CalendarHash, Prefix: zoneNamePrefix}
 	err = Scan(ctx, r, req, func(e *store.ListEntry) error {
 		name = e.Name[len(zoneNamePrefix):]
 		return nil
@@ -156,15 +156,15 @@ func storedZone(ctx context.Context, r store.Reader, tenant string, hash int64) 
 
 // FixCalendar returns a fixed calendar. A tenant that has no time zone gets cfg.TimeZone. The call is idempotent.
 func FixCalendar(ctx context.Context, b Backend, cfg *Config, tenant string) (*Calendar, error) {
-	set := func(field string, value int64) quipu.Op { return calendarOp(quipu.KindSetField, tenant, field, value) }
-	absent := store.Watch{Tenant: tenant, Name: CalendarHash, If: quipu.Precondition{Kind: quipu.IfAbsent}}
+	set := func(field string, value int64) store.Op { return calendarOp(store.KindSetField, tenant, field, value) }
+	absent := store.Watch{Tenant: tenant, Name: CalendarHash, If: store.Precondition{Kind: store.IfAbsent}}
 	for {
 		c, err := ReadCalendar(ctx, b, cfg, tenant)
 		if err != nil || c.Fixed {
 			return c, err
 		}
 		name := c.Location.String()
-		ops := []quipu.Op{set(ZoneField, zoneHash(name)), set(zoneNamePrefix+name, 0), set(closedField, 0), set(erasuresField, 0)}
+		ops := []store.Op{set(ZoneField, zoneHash(name)), set(zoneNamePrefix+name, 0), set(closedField, 0), set(erasuresField, 0)}
 		if _, err = Commit(ctx, b, ops, absent); err != nil && !errors.Is(err, quipu.ErrPrecondition) {
 			return nil, err
 		}

@@ -7,8 +7,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/pool"
+	"github.com/quipudb/quipu/internal/store"
 	"github.com/quipudb/quipu/internal/testutil/memstore"
 )
 
@@ -66,11 +67,11 @@ func TestCalendarWatch(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	add := []quipu.Op{{Kind: quipu.KindAdd, Tenant: "t", Name: "c", Value: quipu.Int(1)}}
+	add := []store.Op{{Kind: store.KindAdd, Tenant: "t", Name: "c", Value: quipu.Int(1)}}
 	if _, err := Commit(t.Context(), b, add, old.Watch()); err != nil {
 		t.Fatal(err)
 	}
-	b.Do(t.Context(), []quipu.Op{{Kind: quipu.KindDropTenant, Tenant: "t"}}, nil, make([]quipu.Result, 1))
+	b.Do(t.Context(), []store.Op{{Kind: store.KindDropTenant, Tenant: "t"}}, nil, make([]store.Result, 1))
 	if c, err := FixCalendar(t.Context(), b, &Config{TimeZone: "Asia/Tokyo"}, "t"); err != nil || c.Location.String() != "Asia/Tokyo" {
 		t.Fatalf("after the deletion: got %+v, %v; want the new zone", c, err)
 	}
@@ -82,9 +83,9 @@ func TestCalendarWatch(t *testing.T) {
 // TestUnknownStoredZone checks that a node does not fall back to its default if it cannot load a tenant's zone.
 func TestUnknownStoredZone(t *testing.T) {
 	b := newBackend(t)
-	if _, err := Commit(t.Context(), b, []quipu.Op{
-		calendarOp(quipu.KindSetField, "t", ZoneField, zoneHash("Mars/Olympus")),
-		calendarOp(quipu.KindSetField, "t", zoneNamePrefix+"Mars/Olympus", 0),
+	if _, err := Commit(t.Context(), b, []store.Op{
+		calendarOp(store.KindSetField, "t", ZoneField, zoneHash("Mars/Olympus")),
+		calendarOp(store.KindSetField, "t", zoneNamePrefix+"Mars/Olympus", 0),
 	}); err != nil {
 		t.Fatal(err)
 	}
@@ -95,12 +96,12 @@ func TestUnknownStoredZone(t *testing.T) {
 
 // TestOldFormat checks that a tenant whose event IDs and rollups have other names does not look like a new tenant.
 func TestOldFormat(t *testing.T) {
-	for _, old := range []quipu.Op{
-		{Kind: quipu.KindSet, Tenant: "t", Name: CalendarHash, Value: quipu.Int(zoneHash("UTC"))},
-		calendarOp(quipu.KindSetField, "t", "zone", zoneHash("UTC")),
+	for _, old := range []store.Op{
+		{Kind: store.KindSet, Tenant: "t", Name: CalendarHash, Value: quipu.Int(zoneHash("UTC"))},
+		calendarOp(store.KindSetField, "t", "zone", zoneHash("UTC")),
 	} {
 		b := newBackend(t)
-		if _, err := Commit(t.Context(), b, []quipu.Op{old}); err != nil {
+		if _, err := Commit(t.Context(), b, []store.Op{old}); err != nil {
 			t.Fatal(err)
 		}
 		if _, err := FixCalendar(t.Context(), b, &Config{}, "t"); err == nil || !strings.Contains(err.Error(), "earlier build") {

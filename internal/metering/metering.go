@@ -23,7 +23,7 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/store"
 )
@@ -31,7 +31,7 @@ import (
 // Backend executes operations. It is implemented by *pool.Pool and *pool.Router.
 type Backend interface {
 	// Do commits ops and stores one result per operation in results.
-	Do(ctx context.Context, ops []quipu.Op, groups []store.Group, results []quipu.Result)
+	Do(ctx context.Context, ops []store.Op, groups []store.Group, results []store.Result)
 	store.Reader
 }
 
@@ -96,14 +96,14 @@ func (c *Config) Retention(step Step) time.Duration {
 // Commit applies ops as one atomic group, if all watches hold. ops must not be empty. If the group is not applied,
 // the error is a *quipu.Error with the code of the operation that caused that, and the results describe the current
 // state of each name. With quipu.CodeUnknown, the group may have been applied.
-func Commit(ctx context.Context, b Backend, ops []quipu.Op, watches ...store.Watch) ([]quipu.Result, error) {
-	results := make([]quipu.Result, len(ops))
+func Commit(ctx context.Context, b Backend, ops []store.Op, watches ...store.Watch) ([]store.Result, error) {
+	results := make([]store.Result, len(ops))
 	b.Do(ctx, ops, []store.Group{{Count: len(ops), AllOrNothing: true, Watches: watches}}, results)
 	return results, Failure(results)
 }
 
 // Failure returns the error of the operation that caused an atomic group to fail, or nil if the group was applied.
-func Failure(results []quipu.Result) error {
+func Failure(results []store.Result) error {
 	for i := range results {
 		if r := &results[i]; r.Code != quipu.CodeOK && r.Code != quipu.CodeAborted {
 			return r.Err()
@@ -113,9 +113,9 @@ func Failure(results []quipu.Result) error {
 }
 
 // ReadOne executes one read operation. The error is that of the read or of its result.
-func ReadOne(ctx context.Context, r store.Reader, op quipu.Op) (*quipu.Result, error) {
-	results := make([]quipu.Result, 1)
-	err := r.Read(ctx, []quipu.Op{op}, results)
+func ReadOne(ctx context.Context, r store.Reader, op store.Op) (*store.Result, error) {
+	results := make([]store.Result, 1)
+	err := r.Read(ctx, []store.Op{op}, results)
 	if err != nil {
 		return &results[0], err
 	}
@@ -126,8 +126,8 @@ func ReadOne(ctx context.Context, r store.Reader, op quipu.Op) (*quipu.Result, e
 //
 // In a table store, each read waits for the shard's next commit. Many smaller reads could therefore use up the deadline
 // of a request before it has written anything.
-func ReadAll(ctx context.Context, r store.Reader, ops ...quipu.Op) ([]quipu.Result, error) {
-	results := make([]quipu.Result, len(ops))
+func ReadAll(ctx context.Context, r store.Reader, ops ...store.Op) ([]store.Result, error) {
+	results := make([]store.Result, len(ops))
 	for first := 0; first < len(ops); first += limit.BatchOps {
 		end := min(first+limit.BatchOps, len(ops))
 		if err := r.Read(ctx, ops[first:end], results[first:end]); err != nil {

@@ -9,7 +9,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/naming"
 	"github.com/quipudb/quipu/internal/store"
 )
@@ -28,7 +28,7 @@ const (
 // and then by time. A report reads only the parents in its range, and can skip to one subject in each.
 type Rollup struct {
 	Metric string
-	Kind   quipu.NameKind
+	Kind   store.NameKind
 	Step   Step
 	// Parent is the start of the period of Step.Parent that contains Start. Both are in the years 0 to 9999.
 	Parent, Start time.Time
@@ -39,9 +39,9 @@ type Rollup struct {
 
 // RollupSteps returns the steps for which rollups are stored, from shortest to longest. A counter's month is stored only
 // per subject, where it spares a ranking of all subjects from reading each day.
-func RollupSteps(kind quipu.NameKind, perSubject bool) []Step {
+func RollupSteps(kind store.NameKind, perSubject bool) []Step {
 	switch {
-	case kind == quipu.KindItems:
+	case kind == store.KindItems:
 		return rollupSteps[1:]
 	case perSubject:
 		return rollupSteps
@@ -61,7 +61,7 @@ func (s Step) Parent() Step {
 
 const (
 	rollupTimeLayout = "20060102150405"
-	// Letters by quipu.NameKind and by Step.
+	// Letters by store.NameKind and by Step.
 	kindLetters, stepLetters = "-cs", "--hd-m"
 )
 
@@ -134,7 +134,7 @@ func ParseRollup(name string) (b Rollup, ok bool) {
 	if strings.Contains(subject, "!") {
 		subject = subjectUnescaper.Replace(subject)
 	}
-	return Rollup{metric, quipu.NameKind(kind), Step(step), parent, start, subject, tail[timeBytes:]}, true
+	return Rollup{metric, store.NameKind(kind), Step(step), parent, start, subject, tail[timeBytes:]}, true
 }
 
 // A missing rollup means either that there were no events, or that it has expired. To tell them apart, every write of

@@ -5,7 +5,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/store"
 )
@@ -15,16 +15,16 @@ import (
 type Tally struct {
 	calendar *Calendar
 	cfg      *Config
-	ops      []quipu.Op
+	ops      []store.Op
 	bytes    int
 	index    map[string]int      // by counter name, the position of its last add in ops
 	items    map[[2]string]bool  // by set name and item
 	sets     map[string]struct{} // the rollups that are item sets
-	expiries []quipu.Op          // for each of sets; these operations must follow the items
+	expiries []store.Op          // for each of sets; these operations must follow the items
 
 	// These arrays are indexed by step, and describe the last update.
 	periods [Month + 1]period
-	options [Month + 1]*quipu.Options // the expiry of a rollup; shared by operations and never modified
+	options [Month + 1]*store.Options // the expiry of a rollup; shared by operations and never modified
 	name    []byte
 }
 
@@ -39,10 +39,10 @@ func NewTally(c *Calendar, cfg *Config) *Tally {
 }
 
 // Reserve allocates space for n counters. It must be called first.
-func (t *Tally) Reserve(n int) { t.ops, t.index = make([]quipu.Op, 0, n), make(map[string]int, n) }
+func (t *Tally) Reserve(n int) { t.ops, t.index = make([]store.Op, 0, n), make(map[string]int, n) }
 
 // Ops returns the operations. The tally must not be used afterwards.
-func (t *Tally) Ops() []quipu.Op { return append(t.ops, t.expiries...) }
+func (t *Tally) Ops() []store.Op { return append(t.ops, t.expiries...) }
 
 // Bytes returns an upper bound on the encoded size of the operations. See store.MaxEncodedOpSize.
 func (t *Tally) Bytes() int { return t.bytes }
@@ -58,14 +58,14 @@ func (t *Tally) Add(name string, delta quipu.Decimal) {
 func (t *Tally) AddItem(name, item string) {
 	if key := [2]string{name, item}; !t.items[key] {
 		t.items[key] = true
-		t.append(&t.ops, quipu.Op{Kind: quipu.KindAddItem, Name: name, Member: item})
+		t.append(&t.ops, store.Op{Kind: store.KindAddItem, Name: name, Member: item})
 	}
 }
 
 // AddHistory adds delta to the rollups of a series, whose name must be canonical. If subject is not empty, it also adds
 // delta to that subject's rollups. It does not change the series' total. at must not be in a closed period.
 func (t *Tally) AddHistory(series, subject string, at time.Time, delta quipu.Decimal) {
-	t.eachRollup(series, subject, quipu.KindCounter, at, func(name []byte, expiry *quipu.Options) {
+	t.eachRollup(series, subject, store.KindCounter, at, func(name []byte, expiry *store.Options) {
 		if i, ok := t.index[string(name)]; !ok || !t.merge(i, delta) {
 			t.appendAdd(string(name), delta, expiry)
 		}
@@ -74,18 +74,18 @@ func (t *Tally) AddHistory(series, subject string, at time.Time, delta quipu.Dec
 
 // AddItemHistory is like AddHistory for an item set.
 func (t *Tally) AddItemHistory(series, subject string, at time.Time, item string) {
-	t.eachRollup(series, subject, quipu.KindItems, at, func(name []byte, expiry *quipu.Options) {
+	t.eachRollup(series, subject, store.KindItems, at, func(name []byte, expiry *store.Options) {
 		set := string(name)
 		t.AddItem(set, item)
 		if _, ok := t.sets[set]; !ok {
 			t.sets[set] = struct{}{}
-			t.append(&t.expiries, quipu.Op{Kind: quipu.KindExpire, Name: set, Options: expiry})
+			t.append(&t.expiries, store.Op{Kind: store.KindExpire, Name: set, Options: expiry})
 		}
 	})
 }
 
 // eachRollup calls update for each rollup that an event changes. name is valid only during the call.
-func (t *Tally) eachRollup(series, subject string, kind quipu.NameKind, at time.Time, update func(name []byte, expiry *quipu.Options)) {
+func (t *Tally) eachRollup(series, subject string, kind store.NameKind, at time.Time, update func(name []byte, expiry *store.Options)) {
 	t.moveTo(at)
 	metric, _, _ := strings.Cut(series, "{")
 	b := Rollup{Metric: metric, Kind: kind, Labels: series[len(metric):]}
@@ -126,17 +126,17 @@ func (t *Tally) startMonth(month *period) {
 		expiries[step] = retainFrom.Add(t.cfg.Retention(step))
 		// The margin keeps a rollup until every report that found it unexpired has ended, even on a node with a slow clock.
 		ms := expiries[step].Add(limit.MaxClockSkew).UnixMilli()
-		t.options[step] = &quipu.Options{Expiry: quipu.Expiry{Mode: quipu.ExpirySet, Absolute: true, Ms: ms}}
+		t.options[step] = &store.Options{Expiry: store.Expiry{Mode: store.ExpirySet, Absolute: true, Ms: ms}}
 	}
 	t.AddItem(monthsName, fmt.Sprintf(monthFormat, month.start.Unix(), expiries[Hour].Unix(), expiries[Day].Unix()))
 }
 
-func (t *Tally) appendAdd(name string, delta quipu.Decimal, options *quipu.Options) {
+func (t *Tally) appendAdd(name string, delta quipu.Decimal, options *store.Options) {
 	t.index[name] = len(t.ops)
-	t.append(&t.ops, quipu.Op{Kind: quipu.KindAdd, Name: name, Value: delta, Options: options})
+	t.append(&t.ops, store.Op{Kind: store.KindAdd, Name: name, Value: delta, Options: options})
 }
 
-func (t *Tally) append(ops *[]quipu.Op, op quipu.Op) {
+func (t *Tally) append(ops *[]store.Op, op store.Op) {
 	op.Tenant = t.calendar.Tenant
 	*ops = append(*ops, op)
 	t.bytes += store.MaxEncodedOpSize(&op)

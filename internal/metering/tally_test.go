@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/store"
 )
 
@@ -16,7 +16,7 @@ func TestTally(t *testing.T) {
 	now := mustParse(t, "2026-03-01T12:00:00Z")
 	cfg := &Config{HourlyRetention: 48 * time.Hour, DailyRetention: 240 * time.Hour}
 	tally := NewTally(&Calendar{Tenant: "t", Now: now, Location: mustLoadZone(t, "Asia/Kolkata")}, cfg)
-	half, largest := quipu.Decimal{Fraction: quipu.FractionScale / 2}, quipu.Int(math.MaxInt64)
+	half, largest := quipu.NewDecimal(0, quipu.FractionScale/2), quipu.Int(math.MaxInt64)
 	for _, delta := range []quipu.Decimal{half, half, largest, half} {
 		tally.Add("total", delta)
 	}

@@ -3,6 +3,8 @@ package naming
 import (
 	"strings"
 	"testing"
+
+	"github.com/quipudb/quipu/clients/go/quipu"
 )
 
 func TestIsValidHidden(t *testing.T) {
@@ -11,7 +13,7 @@ func TestIsValidHidden(t *testing.T) {
 		HiddenPrefix + "é": true, longest: true, longest + "x": false, "": false, "x": false, HiddenPrefix + HiddenPrefix: false,
 		HiddenPrefix + "\xff": false,
 	} {
-		if IsValidHidden(name) != valid || valid && IsValid(name) {
+		if IsValidHidden(name) != valid || valid && quipu.IsValidName(name) {
 			t.Errorf("%.20q: want valid=%v, and never a valid visible name", name, valid)
 		}
 	}

@@ -6,7 +6,6 @@ import (
 	"io"
 	"time"
 
-	"github.com/quipudb/quipu/client"
 	"github.com/quipudb/quipu/internal/api/httpapi"
 	"github.com/quipudb/quipu/internal/api/respapi"
 	"github.com/quipudb/quipu/internal/node/nodecounter"
@@ -45,7 +44,7 @@ type storeBackend interface {
 	Nodes() []wire.Node
 	RemoveNode(ctx context.Context, name string) error
 	TransferTo(ctx context.Context, name string) error
-	Clock() (client.Clock, error)
+	Clock() (wire.Clock, error)
 	ResetClock(ctx context.Context) error
 }
 

@@ -6,8 +6,9 @@ import (
 	"strings"
 	"time"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/api/httpapi"
+	"github.com/quipudb/quipu/internal/store"
 )
 
 // lastBackupCounter holds the Unix time of the last good backup, in the tenant quipu.NodeTenant. Its name has no slash,
@@ -33,18 +34,18 @@ type backupRecord struct {
 
 func (n *Node) backupRecord() backupRecord { return backupRecord{n.pool, n.cfg.now, n.cfg.Deadline} }
 
-func (b backupRecord) write(ctx context.Context, op quipu.Op) error {
+func (b backupRecord) write(ctx context.Context, op store.Op) error {
 	ctx, cancel := context.WithTimeout(ctx, b.deadline)
 	defer cancel()
-	results := make([]quipu.Result, 1)
-	b.pool.Do(ctx, []quipu.Op{op}, nil, results)
+	results := make([]store.Result, 1)
+	b.pool.Do(ctx, []store.Op{op}, nil, results)
 	return results[0].Err()
 }
 
 // recordID returns the ID for a new backup, or "" if it could not be recorded. A cluster that rejects writes still needs backups.
 func (b backupRecord) recordID(ctx context.Context, cluster string) string {
 	id := cluster + "-" + rand.Text()
-	if b.write(ctx, quipu.Op{Kind: quipu.KindAddItem, Tenant: quipu.NodeTenant, Name: backupIDSet, Member: id}) != nil {
+	if b.write(ctx, store.Op{Kind: store.KindAddItem, Tenant: quipu.NodeTenant, Name: backupIDSet, Member: id}) != nil {
 		return ""
 	}
 	return id
@@ -53,10 +54,10 @@ func (b backupRecord) recordID(ctx context.Context, cluster string) string {
 // checkRecorded returns an httpapi.RolledBackError for the first ID that the store lacks. It ignores the IDs
 // of other clusters.
 func (b backupRecord) checkRecorded(ctx context.Context, cluster string, ids []string) error {
-	var ops []quipu.Op
+	var ops []store.Op
 	for _, id := range ids {
 		if strings.HasPrefix(id, cluster+"-") {
-			ops = append(ops, quipu.Op{Kind: quipu.KindHasItem, Tenant: quipu.NodeTenant, Name: backupIDSet, Member: id})
+			ops = append(ops, store.Op{Kind: store.KindHasItem, Tenant: quipu.NodeTenant, Name: backupIDSet, Member: id})
 		}
 	}
 	if len(ops) == 0 {
@@ -64,7 +65,7 @@ func (b backupRecord) checkRecorded(ctx context.Context, cluster string, ids []s
 	}
 	ctx, cancel := context.WithTimeout(ctx, b.deadline)
 	defer cancel()
-	results := make([]quipu.Result, len(ops))
+	results := make([]store.Result, len(ops))
 	if err := b.pool.Read(ctx, ops, results); err != nil {
 		return err
 	}
@@ -82,7 +83,7 @@ func (b backupRecord) checkRecorded(ctx context.Context, cluster string, ids []s
 // RecordBackup implements httpapi.Cluster.
 func (b backupRecord) RecordBackup(ctx context.Context) (time.Time, error) {
 	now := b.now().UTC().Truncate(time.Second)
-	set := quipu.Op{Kind: quipu.KindSet, Tenant: quipu.NodeTenant, Name: lastBackupCounter, Value: quipu.Int(now.Unix())}
+	set := store.Op{Kind: store.KindSet, Tenant: quipu.NodeTenant, Name: lastBackupCounter, Value: quipu.Int(now.Unix())}
 	return now, b.write(ctx, set)
 }
 
@@ -91,9 +92,9 @@ func (b backupRecord) collect(emit emitFunc) {
 	ctx, cancel := context.WithTimeout(context.Background(), lastBackupReadTimeout)
 	defer cancel()
 	reader, _ := b.pool.Stale()
-	get := quipu.Op{Kind: quipu.KindGet, Tenant: quipu.NodeTenant, Name: lastBackupCounter}
-	results := make([]quipu.Result, 1)
-	if reader.Read(ctx, []quipu.Op{get}, results) == nil && results[0].Err() == nil {
-		emit("quipu_last_backup_timestamp_seconds", "When the cluster's last backup was verified, or 0.", gauge, float64(results[0].Value.Whole))
+	get := store.Op{Kind: store.KindGet, Tenant: quipu.NodeTenant, Name: lastBackupCounter}
+	results := make([]store.Result, 1)
+	if reader.Read(ctx, []store.Op{get}, results) == nil && results[0].Err() == nil {
+		emit("quipu_last_backup_timestamp_seconds", "When the cluster's last backup was verified, or 0.", gauge, float64(results[0].Value.Floor()))
 	}
 }

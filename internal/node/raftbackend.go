@@ -7,7 +7,6 @@ import (
 	"os"
 	"time"
 
-	"github.com/quipudb/quipu/client"
 	"github.com/quipudb/quipu/internal/api/httpapi"
 	"github.com/quipudb/quipu/internal/network/peer"
 	"github.com/quipudb/quipu/internal/pool"
@@ -68,10 +67,10 @@ func (r *raftBackend) TransferTo(ctx context.Context, name string) error {
 	return translateRejection(r.TransferLeadership(ctx, name))
 }
 
-func (r *raftBackend) Clock() (client.Clock, error) {
+func (r *raftBackend) Clock() (wire.Clock, error) {
 	c := r.Store.Clock()
 	const precision = time.Millisecond
-	return client.Clock{LogTime: c.LogTime.Round(precision).UTC(), WallTime: c.WallTime.Round(precision).UTC(), Warning: c.Warning}, nil
+	return wire.Clock{LogTime: c.LogTime.Round(precision).UTC(), WallTime: c.WallTime.Round(precision).UTC(), Warning: c.Warning}, nil
 }
 
 func (r *raftBackend) ResetClock(ctx context.Context) error {

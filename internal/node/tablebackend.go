@@ -10,7 +10,6 @@ import (
 
 	"golang.org/x/time/rate"
 
-	"github.com/quipudb/quipu/client"
 	"github.com/quipudb/quipu/internal/api/respapi"
 	"github.com/quipudb/quipu/internal/api/respapi/cursor"
 	"github.com/quipudb/quipu/internal/background"
@@ -206,8 +205,8 @@ func (t *tableBackend) TransferTo(context.Context, string) error {
 const tableClockRemedy = "a table store follows the database's clock; " +
 	"compare it with the node's clock in the metric quipu_clock_offset_seconds, and correct the machine that is wrong"
 
-func (t *tableBackend) Clock() (client.Clock, error) {
-	return client.Clock{}, reject("read log time", tableClockRemedy)
+func (t *tableBackend) Clock() (wire.Clock, error) {
+	return wire.Clock{}, reject("read log time", tableClockRemedy)
 }
 
 func (t *tableBackend) ResetClock(context.Context) error {

@@ -3,7 +3,7 @@ package pool
 import (
 	"fmt"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/store"
 )
 
@@ -18,13 +18,13 @@ type AtomicLimits struct {
 
 // Check returns a *quipu.Error that names the violated rule if ops and their groups cannot be applied as one
 // unit. Its code is CodeUnsupported or CodeTooLarge.
-func (l AtomicLimits) Check(ops []quipu.Op, groups []store.Group) error {
+func (l AtomicLimits) Check(ops []store.Op, groups []store.Group) error {
 	if !l.Sharded || len(ops) == 0 {
 		return nil
 	}
 	tenant := ops[0].Tenant
 	for i := range ops {
-		if ops[i].Kind == quipu.KindDropAll {
+		if ops[i].Kind == store.KindDropAll {
 			return &quipu.Error{
 				Code:    quipu.CodeUnsupported,
 				Message: "FLUSHALL cannot be part of a transaction on a table store, which limits a transaction to one tenant",
@@ -55,7 +55,7 @@ func errSpansTenants(a, b string) error {
 }
 
 // encodedSize returns an upper bound on the number of bytes that ops and groups add to a batch.
-func encodedSize(ops []quipu.Op, groups []store.Group) int {
+func encodedSize(ops []store.Op, groups []store.Group) int {
 	size := 0
 	for i := range ops {
 		size += store.MaxEncodedOpSize(&ops[i])

@@ -7,8 +7,9 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/background"
+	"github.com/quipudb/quipu/internal/store"
 )
 
 // TestDeadlineAfterIdlePeriod checks that the default deadline is measured from the call to Submit,
@@ -109,8 +110,8 @@ func TestColdDeadline(t *testing.T) {
 		codes := make(chan quipu.Code, 2)
 		for _, name := range []string{"x", "y"} { // x is being loaded, y waits for the loader
 			go func() {
-				results := make([]quipu.Result, 1)
-				p.Do(ctx, []quipu.Op{add(name, 1)}, nil, results)
+				results := make([]store.Result, 1)
+				p.Do(ctx, []store.Op{add(name, 1)}, nil, results)
 				codes <- results[0].Code
 			}()
 			synctest.Wait()
@@ -149,8 +150,8 @@ func TestReuseAfterDeadline(t *testing.T) {
 		f.maxInFlight = 2
 		f.commits = make(chan func(), 4)
 		p := newPool(t, f, nil)
-		s := &Submission{Ops: []quipu.Op{add("a", 1)}}
-		results := make(chan quipu.Result, 2)
+		s := &Submission{Ops: []store.Op{add("a", 1)}}
+		results := make(chan store.Result, 2)
 		s.Done = func(s *Submission) { results <- s.Results[0] }
 		p.Submit(s)
 		if r := <-results; r.Code != quipu.CodeUnknown {
@@ -277,7 +278,7 @@ func TestManualRunner(t *testing.T) {
 	}
 	var codes []quipu.Code
 	send := func(name string) {
-		p.Submit(&Submission{Ops: []quipu.Op{add(name, 1)}, Done: func(s *Submission) { codes = append(codes, s.Results[0].Code) }})
+		p.Submit(&Submission{Ops: []store.Op{add(name, 1)}, Done: func(s *Submission) { codes = append(codes, s.Results[0].Code) }})
 	}
 	send("a") // dispatched immediately
 	send("a") // queued

@@ -3,7 +3,7 @@ package pool
 import (
 	"context"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/reuse"
 	"github.com/quipudb/quipu/internal/store"
 )
@@ -26,7 +26,7 @@ func newCall() any {
 // If ctx is canceled first, the operations fail with CodeDeadline if they are still queued, or with
 // CodeUnknown if their batch is in flight. Do may return slightly after the cancellation, because it
 // waits until the pool no longer uses ops.
-func (p *Pool) Do(ctx context.Context, ops []quipu.Op, groups []store.Group, results []quipu.Result) {
+func (p *Pool) Do(ctx context.Context, ops []store.Op, groups []store.Group, results []store.Result) {
 	c := p.calls.Get().(*call)
 	c.Ops, c.Groups = ops, groups
 	c.Deadline, _ = ctx.Deadline()
@@ -37,14 +37,14 @@ func (p *Pool) Do(ctx context.Context, ops []quipu.Op, groups []store.Group, res
 
 // Call is like Do for deferrable [store.KindCall] operations of one tenant, and also returns their replies. The calls run in
 // order, in as many commits as they need: Call submits deferred calls again.
-func (p *Pool) Call(ctx context.Context, ops []quipu.Op) (results []quipu.Result, replies []string) {
-	results, replies = make([]quipu.Result, len(ops)), make([]string, len(ops))
+func (p *Pool) Call(ctx context.Context, ops []store.Op) (results []store.Result, replies []string) {
+	results, replies = make([]store.Result, len(ops)), make([]string, len(ops))
 	pending := make([]int, len(ops)) // indexes of ops
 	for i := range pending {
 		pending[i] = i
 	}
 	c := newCall().(*call)
-	c.Ops = make([]quipu.Op, 0, len(ops))
+	c.Ops = make([]store.Op, 0, len(ops))
 	c.Deadline, _ = ctx.Deadline()
 	maxBytes := min(p.entryBytes, p.cfg.QueueBytes) / 2 // leaves room for the effects
 	for len(pending) > 0 && c.failure == quipu.CodeOK {
@@ -70,7 +70,7 @@ func (p *Pool) Call(ctx context.Context, ops []quipu.Op) (results []quipu.Result
 	}
 	// After a submission has failed as a whole, later calls are not sent, because they would overtake its retry.
 	for _, i := range pending {
-		results[i] = quipu.Result{Code: c.failure}
+		results[i] = store.Result{Code: c.failure}
 		if c.failure == quipu.CodeUnknown {
 			results[i].Code = quipu.CodeDeadline // this call is certainly not applied
 		}

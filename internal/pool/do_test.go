@@ -6,7 +6,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/pool"
 	"github.com/quipudb/quipu/internal/store"
 	"github.com/quipudb/quipu/internal/testutil/memstore"
@@ -50,9 +50,9 @@ func TestCallIsSubmittedAgain(t *testing.T) {
 	}
 }
 
-func deferrableCalls(inputs []string) (ops []quipu.Op) {
+func deferrableCalls(inputs []string) (ops []store.Op) {
 	for _, input := range inputs {
-		op, call := quipu.Op{Kind: store.KindCall, Tenant: "t"}, store.Call{Input: input, Deferrable: true}
+		op, call := store.Op{Kind: store.KindCall, Tenant: "t"}, store.Call{Input: input, Deferrable: true}
 		store.SetPayload(&op, string(call.Append(nil)))
 		ops = append(ops, op)
 	}

@@ -10,7 +10,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/store"
 )
 
@@ -18,8 +18,8 @@ import (
 const largeOps = 10_000
 
 // adds returns n adds to a counter that has the name of its tenant.
-func adds(tenant string, n int) []quipu.Op {
-	return slices.Repeat([]quipu.Op{{Kind: quipu.KindAdd, Tenant: tenant, Name: tenant, Value: quipu.Int(1)}}, n)
+func adds(tenant string, n int) []store.Op {
+	return slices.Repeat([]store.Op{{Kind: store.KindAdd, Tenant: tenant, Name: tenant, Value: quipu.Int(1)}}, n)
 }
 
 // fairnessTest runs f in a synctest bubble, with a store that commits only on request.
@@ -40,10 +40,10 @@ func (f *fakeStore) commitBatches(n int) {
 }
 
 func TestSmallSubmissionOvertakesBacklog(t *testing.T) {
-	for name, noisy := range map[string]func(i int) []quipu.Op{
-		"one tenant":              func(int) []quipu.Op { return adds("noisy", largeOps) },
-		"a new tenant each time":  func(i int) []quipu.Op { return adds(fmt.Sprint("noisy", i), largeOps) },
-		"the quiet tenant, first": func(int) []quipu.Op { return append(adds("quiet", 1), adds("noisy", largeOps-1)...) },
+	for name, noisy := range map[string]func(i int) []store.Op{
+		"one tenant":              func(int) []store.Op { return adds("noisy", largeOps) },
+		"a new tenant each time":  func(i int) []store.Op { return adds(fmt.Sprint("noisy", i), largeOps) },
+		"the quiet tenant, first": func(int) []store.Op { return append(adds("quiet", 1), adds("noisy", largeOps-1)...) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			fairnessTest(t, 1, nil, func(t *testing.T, st *fakeStore, p *Pool) {
@@ -96,7 +96,7 @@ func TestLargeSubmissionIsNotStarved(t *testing.T) {
 
 // submitCall submits a call, and resubmits it for as long as the store defers it.
 func submitCall(p *Pool, done func(*Submission)) {
-	p.Submit(&Submission{Ops: []quipu.Op{{Kind: store.KindCall, Tenant: "t"}}, Done: func(s *Submission) {
+	p.Submit(&Submission{Ops: []store.Op{{Kind: store.KindCall, Tenant: "t"}}, Done: func(s *Submission) {
 		if s.Resubmitted = s.Results[0].Code == store.CodeDeferred; s.Resubmitted {
 			p.Submit(s)
 		} else {

@@ -10,7 +10,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/store"
 )
 
@@ -37,11 +37,11 @@ type shardedReader struct {
 }
 
 // commonShard returns the shard that holds all of ops, or noShard.
-func (r *shardedReader) commonShard(ops []quipu.Op) int {
+func (r *shardedReader) commonShard(ops []store.Op) int {
 	shard := 0
 	for i := range ops {
 		switch {
-		case ops[i].Kind == quipu.KindDropAll:
+		case ops[i].Kind == store.KindDropAll:
 			return noShard
 		case i == 0:
 			shard = r.shardOf(ops[i].Tenant)
@@ -53,14 +53,14 @@ func (r *shardedReader) commonShard(ops []quipu.Op) int {
 }
 
 // TryRead implements [store.Reader]. It returns false if ops span shards.
-func (r *shardedReader) TryRead(ops []quipu.Op, results []quipu.Result) bool {
+func (r *shardedReader) TryRead(ops []store.Op, results []store.Result) bool {
 	shard := r.commonShard(ops)
 	return shard != noShard && r.shards[shard].TryRead(ops, results)
 }
 
 // Read implements [store.Reader]. Each shard is read at its own point in time. The whole read fails if one of
 // its shards fails.
-func (r *shardedReader) Read(ctx context.Context, ops []quipu.Op, results []quipu.Result) error {
+func (r *shardedReader) Read(ctx context.Context, ops []store.Op, results []store.Result) error {
 	if shard := r.commonShard(ops); shard != noShard {
 		return r.shards[shard].Read(ctx, ops, results)
 	}
@@ -74,7 +74,7 @@ func (r *shardedReader) Read(ctx context.Context, ops []quipu.Op, results []quip
 		if len(p.ops) == 0 {
 			return nil
 		}
-		p.results = make([]quipu.Result, len(p.ops))
+		p.results = make([]store.Result, len(p.ops))
 		if err := r.shards[shard].Read(ctx, p.ops, p.results); err != nil {
 			return err
 		}

@@ -5,7 +5,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/background"
 	"github.com/quipudb/quipu/internal/reuse"
 	"github.com/quipudb/quipu/internal/store"
@@ -161,7 +161,7 @@ func (ib *inflightBatch) deliverResults(b *store.Batch) (delivered int) {
 		s.resizeResults()
 		refs := ib.refs[w.firstRef:]
 		for j := range s.Ops {
-			s.Results[j] = b.Result(refs[j], s.Ops[j].Value.Whole)
+			s.Results[j] = b.Result(refs[j], s.Ops[j].Value.Floor())
 			if s.Ops[j].Kind == store.KindCall {
 				s.setReply(j, b.Reply(refs[j]))
 			}

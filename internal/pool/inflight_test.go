@@ -10,7 +10,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/store"
 )
 
@@ -101,12 +101,12 @@ func TestManyInFlight(t *testing.T) {
 		sent, acked atomic.Int64
 		seen        sync.Map
 	)
-	count := func(r quipu.Result) {
+	count := func(r store.Result) {
 		switch r.Code {
 		case quipu.CodeOK:
 			acked.Add(1)
-			if _, twice := seen.LoadOrStore(r.Value.Whole, true); twice {
-				t.Errorf("value %d was returned twice", r.Value.Whole)
+			if _, twice := seen.LoadOrStore(r.Value.Floor(), true); twice {
+				t.Errorf("value %d was returned twice", r.Value.Floor())
 			}
 		case quipu.CodeUnknown:
 		default: // not applied
@@ -115,7 +115,7 @@ func TestManyInFlight(t *testing.T) {
 	}
 	for c := range 8 {
 		callers.Go(func() {
-			results := make([]quipu.Result, 3)
+			results := make([]store.Result, 3)
 			for i := range 400 {
 				ctx, cancel := context.Background(), context.CancelFunc(func() {})
 				if i%20 == 0 {
@@ -128,7 +128,7 @@ func TestManyInFlight(t *testing.T) {
 					st.mu.Unlock()
 				}
 				sent.Add(2)
-				p.Do(ctx, []quipu.Op{add("all", 1), add(fmt.Sprint("own-", c), 1), add("all", 1)}, nil, results)
+				p.Do(ctx, []store.Op{add("all", 1), add(fmt.Sprint("own-", c), 1), add("all", 1)}, nil, results)
 				cancel()
 				count(results[0])
 				count(results[2])

@@ -8,7 +8,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 )
 
 // newSlowPool returns a pool whose store commits one batch at a time and takes 1 ms for each.

@@ -49,7 +49,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/background"
 	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/store"
@@ -376,12 +376,12 @@ func (p *Pool) WhenCurrent(timeout time.Duration, done func(error)) {
 }
 
 // TryRead implements [store.Reader].
-func (p *Pool) TryRead(ops []quipu.Op, results []quipu.Result) bool {
+func (p *Pool) TryRead(ops []store.Op, results []store.Result) bool {
 	return p.store.TryRead(ops, results)
 }
 
 // Read implements [store.Reader].
-func (p *Pool) Read(ctx context.Context, ops []quipu.Op, results []quipu.Result) error {
+func (p *Pool) Read(ctx context.Context, ops []store.Op, results []store.Result) error {
 	return p.store.Read(ctx, ops, results)
 }
 

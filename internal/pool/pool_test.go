@@ -11,7 +11,7 @@ import (
 
 	"go.uber.org/goleak"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/store"
 )
 
@@ -45,7 +45,7 @@ func (f *fakeStore) commitNext() {
 
 func (f *fakeStore) MaxInFlight() int { return f.maxInFlight }
 
-func (f *fakeStore) Resident(ops []quipu.Op, _ []uint64, _ []uint32) bool {
+func (f *fakeStore) Resident(ops []store.Op, _ []uint64, _ []uint32) bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	for i := range ops {
@@ -56,7 +56,7 @@ func (f *fakeStore) Resident(ops []quipu.Op, _ []uint64, _ []uint32) bool {
 	return true
 }
 
-func (f *fakeStore) Load(ctx context.Context, ops []quipu.Op) error {
+func (f *fakeStore) Load(ctx context.Context, ops []store.Op) error {
 	if f.loads != nil {
 		select {
 		case <-f.loads:
@@ -82,7 +82,7 @@ func (f *fakeStore) Submit(b *store.Batch, done func(*store.Batch)) {
 			var rr store.RecordResult
 			rr.Old = quipu.Int(f.values[r.Op.Name])
 			// The deltas of coalesced adds are run-length encoded.
-			sum := r.Op.Value.Whole * int64(r.Times)
+			sum := r.Op.Value.Floor() * int64(r.Times)
 			for _, run := range r.ExtraRuns {
 				sum += run.Delta * int64(run.Times)
 			}
@@ -91,7 +91,7 @@ func (f *fakeStore) Submit(b *store.Batch, done func(*store.Batch)) {
 			} else if f.code == quipu.CodeOK {
 				f.values[strings.Clone(r.Op.Name)] += sum // clone, because the batch's memory is reused
 			}
-			rr.Value = quipu.Int(rr.Old.Whole + sum)
+			rr.Value = quipu.Int(rr.Old.Floor() + sum)
 			b.Results = append(b.Results, rr)
 		}
 		f.mu.Unlock()
@@ -118,12 +118,12 @@ func newPool(t *testing.T, s store.Store, edit func(*Config)) *Pool {
 	return p
 }
 
-func add(name string, delta int64) quipu.Op {
-	return quipu.Op{Kind: quipu.KindAdd, Tenant: quipu.DefaultTenant, Name: name, Value: quipu.Int(delta)}
+func add(name string, delta int64) store.Op {
+	return store.Op{Kind: store.KindAdd, Tenant: quipu.DefaultTenant, Name: name, Value: quipu.Int(delta)}
 }
 
 // submit submits ops and returns a channel that receives the completed submission.
-func submit(p *Pool, ops ...quipu.Op) chan *Submission {
+func submit(p *Pool, ops ...store.Op) chan *Submission {
 	done := make(chan *Submission, 1)
 	p.Submit(&Submission{Ops: ops, Done: func(s *Submission) { done <- s }})
 	return done
@@ -152,11 +152,11 @@ func TestConcurrentAddsReturnDistinctValues(t *testing.T) {
 			var wg sync.WaitGroup
 			for range callers {
 				wg.Go(func() {
-					results := make([]quipu.Result, 1)
+					results := make([]store.Result, 1)
 					for range addsPerCaller {
-						p.Do(context.Background(), []quipu.Op{add("hot", 1)}, nil, results)
+						p.Do(context.Background(), []store.Op{add("hot", 1)}, nil, results)
 						mu.Lock()
-						if v := results[0].Value.Whole; v < 1 || v > callers*addsPerCaller || seen[v] {
+						if v := results[0].Value.Floor(); v < 1 || v > callers*addsPerCaller || seen[v] {
 							t.Errorf("value %d was returned twice or is out of range", v)
 						} else {
 							seen[v] = true
@@ -224,7 +224,7 @@ func TestQueueFull(t *testing.T) {
 // non-retryable code.
 func TestTooLarge(t *testing.T) {
 	f := newFakeStore()
-	opSize := store.MaxEncodedOpSize(&quipu.Op{Tenant: quipu.DefaultTenant, Name: "a"})
+	opSize := store.MaxEncodedOpSize(&store.Op{Tenant: quipu.DefaultTenant, Name: "a"})
 	p := newPool(t, f, func(c *Config) { c.EntryBytes = 2 * opSize })
 	if s := <-submit(p, add("a", 1), add("a", 1)); s.Results[1].Code != quipu.CodeOK {
 		t.Fatalf("at the limit: got %v, want ok", s.Results[1].Code)
@@ -242,7 +242,7 @@ func TestTooLarge(t *testing.T) {
 // its node counter records.
 func TestEntryLimitIncludesMeter(t *testing.T) {
 	f := newFakeStore()
-	opSize := store.MaxEncodedOpSize(&quipu.Op{Tenant: quipu.DefaultTenant, Name: "a"})
+	opSize := store.MaxEncodedOpSize(&store.Op{Tenant: quipu.DefaultTenant, Name: "a"})
 	entryBytes := meterBytes + 2*opSize
 	largest := 0
 	p := newPool(t, f, func(c *Config) {
@@ -296,13 +296,13 @@ func TestDoWithCanceledContext(t *testing.T) {
 	p := newPool(t, f, nil)
 	ctx, cancel := context.WithCancel(context.Background())
 	cancel()
-	results := make([]quipu.Result, 1)
-	p.Do(ctx, []quipu.Op{add("a", 1)}, nil, results)
+	results := make([]store.Result, 1)
+	p.Do(ctx, []store.Op{add("a", 1)}, nil, results)
 	if results[0].Code != quipu.CodeUnknown {
 		t.Fatalf("in-flight submission: got %v, want unknown", results[0].Code)
 	}
 	// The first batch is still in flight, so the second call stays in the queue.
-	p.Do(ctx, []quipu.Op{add("a", 1)}, nil, results)
+	p.Do(ctx, []store.Op{add("a", 1)}, nil, results)
 	if results[0].Code != quipu.CodeDeadline {
 		t.Fatalf("queued submission: got %v, want deadline", results[0].Code)
 	}
@@ -323,7 +323,7 @@ func TestColdSubmission(t *testing.T) {
 	cold := submit(p, add("a", 1), add("x", 1))
 	resident := <-submit(p, add("a", 1))
 	if resident.Results[0].Value != quipu.Int(1) {
-		t.Fatalf("resident submission: got value %d, want 1", resident.Results[0].Value.Whole)
+		t.Fatalf("resident submission: got value %d, want 1", resident.Results[0].Value.Floor())
 	}
 	f.loads <- struct{}{}
 	if s := <-cold; s.Results[0].Value != quipu.Int(2) || s.Results[1].Value != quipu.Int(1) {
@@ -333,7 +333,7 @@ func TestColdSubmission(t *testing.T) {
 	f.cold["y"] = true
 	f.mu.Unlock()
 	done := make(chan *Submission, 1)
-	p.Submit(&Submission{Ops: []quipu.Op{add("y", 1)}, Deadline: time.Now().Add(time.Millisecond), Done: func(s *Submission) { done <- s }})
+	p.Submit(&Submission{Ops: []store.Op{add("y", 1)}, Deadline: time.Now().Add(time.Millisecond), Done: func(s *Submission) { done <- s }})
 	if s := <-done; s.Results[0].Code != quipu.CodeDeadline {
 		t.Fatalf("slow load: got %v, want deadline", s.Results[0].Code)
 	}
@@ -388,7 +388,7 @@ func TestGroupsAreNotCoalesced(t *testing.T) {
 	})
 	done := make(chan *Submission, 1)
 	p.Submit(&Submission{
-		Ops:    []quipu.Op{add("a", 1), add("a", 2), add("a", 3), add("a", 4)},
+		Ops:    []store.Op{add("a", 1), add("a", 2), add("a", 3), add("a", 4)},
 		Groups: []store.Group{{First: 1, Count: 2, AllOrNothing: true}},
 		Done:   func(s *Submission) { done <- s },
 	})
@@ -398,7 +398,7 @@ func TestGroupsAreNotCoalesced(t *testing.T) {
 	}
 	for i, want := range []int64{1, 3, 6, 10} {
 		if s.Results[i].Value != quipu.Int(want) {
-			t.Fatalf("operation %d got %d, want %d", i, s.Results[i].Value.Whole, want)
+			t.Fatalf("operation %d got %d, want %d", i, s.Results[i].Value.Floor(), want)
 		}
 	}
 }
@@ -408,7 +408,7 @@ type appendingMeter struct{ appended, completed, batches int }
 
 func (m *appendingMeter) Append(b *store.Batch, _, ops int) {
 	m.appended += ops
-	op := quipu.Op{Kind: quipu.KindAdd, Tenant: quipu.NodeTenant, Name: "n/ops", Value: quipu.Int(int64(ops))}
+	op := store.Op{Kind: store.KindAdd, Tenant: quipu.NodeTenant, Name: "n/ops", Value: quipu.Int(int64(ops))}
 	b.Add(&op, store.Hash(op.Tenant, op.Name), true /* coalesce */)
 }
 func (m *appendingMeter) Done(_ *store.Batch, _, ops int) {
@@ -452,7 +452,7 @@ func BenchmarkSubmit(b *testing.B) {
 type nopStore struct{ store.Store }
 
 func (nopStore) MaxInFlight() int                             { return 1 }
-func (nopStore) Resident([]quipu.Op, []uint64, []uint32) bool { return true }
+func (nopStore) Resident([]store.Op, []uint64, []uint32) bool { return true }
 func (nopStore) Submit(b *store.Batch, done func(*store.Batch)) {
 	for range b.Records {
 		b.Results = append(b.Results, store.RecordResult{})

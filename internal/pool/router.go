@@ -8,7 +8,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/store"
 )
 
@@ -60,7 +60,7 @@ func NewRouter(pools []*Pool, shardOf func(tenant string) int) *Router {
 func (r *Router) AtomicLimits() AtomicLimits { return r.limits }
 
 // route returns the shard that can take ops as one submission, or noShard if they must be split.
-func (r *Router) route(ops []quipu.Op, groups []store.Group) int {
+func (r *Router) route(ops []store.Op, groups []store.Group) int {
 	for i, g := range groups {
 		if r.limits.Check(ops[g.First:g.First+g.Count], groups[i:i+1]) != nil {
 			return noShard
@@ -118,7 +118,7 @@ func (r *Router) submitSplit(s *Submission) {
 }
 
 // Do is like [Pool.Do].
-func (r *Router) Do(ctx context.Context, ops []quipu.Op, groups []store.Group, results []quipu.Result) {
+func (r *Router) Do(ctx context.Context, ops []store.Op, groups []store.Group, results []store.Result) {
 	if shard := r.route(ops, groups); shard != noShard {
 		r.pools[shard].Do(ctx, ops, groups, results)
 		return
@@ -128,7 +128,7 @@ func (r *Router) Do(ctx context.Context, ops []quipu.Op, groups []store.Group, r
 }
 
 // Call is like [Pool.Call]. ops must not be empty.
-func (r *Router) Call(ctx context.Context, ops []quipu.Op) (results []quipu.Result, replies []string) {
+func (r *Router) Call(ctx context.Context, ops []store.Op) (results []store.Result, replies []string) {
 	return r.pools[r.shardOf(ops[0].Tenant)].Call(ctx, ops)
 }
 

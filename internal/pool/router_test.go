@@ -11,7 +11,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/pool"
 	"github.com/quipudb/quipu/internal/store"
@@ -24,20 +24,20 @@ const ok, unknown, notReady, deadline = quipu.CodeOK, quipu.CodeUnknown, quipu.C
 // longName makes about 900 operations fill a batch.
 var longName = strings.Repeat("n", quipu.MaxNameBytes)
 
-func incr(tenant string) quipu.Op {
-	return quipu.Op{Kind: quipu.KindAdd, Tenant: tenant, Name: longName, Value: quipu.Int(1)}
+func incr(tenant string) store.Op {
+	return store.Op{Kind: store.KindAdd, Tenant: tenant, Name: longName, Value: quipu.Int(1)}
 }
 
-func incrs(tenant string, n int) []quipu.Op { return slices.Repeat([]quipu.Op{incr(tenant)}, n) }
+func incrs(tenant string, n int) []store.Op { return slices.Repeat([]store.Op{incr(tenant)}, n) }
 
-func do(t *testing.T, r *pool.Router, ops []quipu.Op, groups ...store.Group) []quipu.Result {
-	results := make([]quipu.Result, len(ops))
+func do(t *testing.T, r *pool.Router, ops []store.Op, groups ...store.Group) []store.Result {
+	results := make([]store.Result, len(ops))
 	r.Do(t.Context(), ops, groups, results)
 	return results
 }
 
 // checkCodes compares the result codes with want, counting each run of equal codes once.
-func checkCodes(t *testing.T, results []quipu.Result, want ...quipu.Code) {
+func checkCodes(t *testing.T, results []store.Result, want ...quipu.Code) {
 	t.Helper()
 	var got []quipu.Code
 	for _, r := range results {
@@ -51,16 +51,16 @@ func checkCodes(t *testing.T, results []quipu.Result, want ...quipu.Code) {
 // checkValues reads the counters of the tenants t0, t1 and so on with one call.
 func checkValues(t *testing.T, r store.Reader, want ...int64) {
 	t.Helper()
-	ops, results := make([]quipu.Op, len(want)), make([]quipu.Result, len(want))
+	ops, results := make([]store.Op, len(want)), make([]store.Result, len(want))
 	for i := range ops {
-		ops[i] = quipu.Op{Kind: quipu.KindGet, Tenant: fmt.Sprint("t", i), Name: longName}
+		ops[i] = store.Op{Kind: store.KindGet, Tenant: fmt.Sprint("t", i), Name: longName}
 	}
 	if err := r.Read(t.Context(), ops, results); err != nil {
 		t.Fatal(err)
 	}
 	for i := range want {
 		if results[i].Value != quipu.Int(want[i]) {
-			t.Errorf("tenant t%d: got %d, want %d", i, results[i].Value.Whole, want[i])
+			t.Errorf("tenant t%d: got %d, want %d", i, results[i].Value.Floor(), want[i])
 		}
 	}
 }
@@ -97,16 +97,16 @@ func TestRouterMatchesOneStore(t *testing.T) {
 			ops := incrs(fmt.Sprint("t", rng.IntN(1+round%6)), 1+rng.IntN(300))
 			switch rng.IntN(8) {
 			case 0:
-				ops = []quipu.Op{{Kind: quipu.KindDropAll}}
+				ops = []store.Op{{Kind: store.KindDropAll}}
 			case 1, 2, 3:
-				ops[len(ops)-1].Options = &quipu.Options{Upper: new(quipu.Int(rng.Int64N(1000)))}
+				ops[len(ops)-1].Options = &store.Options{Upper: new(quipu.Int(rng.Int64N(1000)))}
 				s.Groups = append(s.Groups, store.Group{First: len(s.Ops), Count: len(ops), AllOrNothing: true})
 			}
 			s.Ops = append(s.Ops, ops...)
 		}
 		shards.Submit(s)
 		<-done
-		want := make([]quipu.Result, len(s.Ops))
+		want := make([]store.Result, len(s.Ops))
 		single.Do(t.Context(), s.Ops, s.Groups, want)
 		for i, got := range s.Results {
 			if got.Code != want[i].Code || got.Value != want[i].Value || got.Old != want[i].Old {
@@ -141,15 +141,15 @@ func TestRouterStopsShardAfterFailedPiece(t *testing.T) {
 
 func TestRouterRejectsGroups(t *testing.T) {
 	for name, test := range map[string]struct {
-		ops     []quipu.Op
+		ops     []store.Op
 		watches []store.Watch
 		code    quipu.Code
 		message string
 	}{
-		"two shards":            {[]quipu.Op{incr("t0"), incr("t1")}, nil, quipu.CodeUnsupported, `"t0" and "t1"`},
-		"two tenants, 1 shard":  {[]quipu.Op{incr("t0"), incr("t4")}, nil, quipu.CodeUnsupported, "one tenant"},
+		"two shards":            {[]store.Op{incr("t0"), incr("t1")}, nil, quipu.CodeUnsupported, `"t0" and "t1"`},
+		"two tenants, 1 shard":  {[]store.Op{incr("t0"), incr("t4")}, nil, quipu.CodeUnsupported, "one tenant"},
 		"watch on other tenant": {incrs("t0", 1), []store.Watch{{Tenant: "t4", Name: "a"}}, quipu.CodeUnsupported, "one tenant"},
-		"drop all":              {[]quipu.Op{{Kind: quipu.KindDropAll}}, nil, quipu.CodeUnsupported, "FLUSHALL"},
+		"drop all":              {[]store.Op{{Kind: store.KindDropAll}}, nil, quipu.CodeUnsupported, "FLUSHALL"},
 		"too large":             {incrs("t0", 1000), nil, quipu.CodeTooLarge, "524288"},
 		"too many watches": {
 			incrs("t0", 1), slices.Repeat([]store.Watch{{Tenant: "t0", Name: longName}}, 1000), quipu.CodeTooLarge, "524288",
@@ -168,11 +168,11 @@ func TestRouterRejectsGroups(t *testing.T) {
 }
 
 func TestRouterDropAll(t *testing.T) {
-	dropAll := []quipu.Op{{Kind: quipu.KindDropAll, Options: &quipu.Options{ID: quipu.RequestID{Key: "k"}}}}
+	dropAll := []store.Op{{Kind: store.KindDropAll, Options: &store.Options{ID: store.RequestID{Key: "k"}}}}
 	for _, fault := range []memstore.Fault{memstore.FailBefore, memstore.LoseResult} {
 		for shard := range memshards.Count {
 			shards := memshards.New(t, nil)
-			do(t, shards.Router, []quipu.Op{incr("t0"), incr("t1"), incr("t2"), incr("t3"), incr("t4")})
+			do(t, shards.Router, []store.Op{incr("t0"), incr("t1"), incr("t2"), incr("t3"), incr("t4")})
 			shards.Inject(shard, fault)
 			checkCodes(t, do(t, shards.Router, dropAll), unknown)
 			if r := do(t, shards.Router, dropAll)[0]; r.Code != ok || r.Old != quipu.Int(5) || r.Replayed != (fault == memstore.LoseResult) {
@@ -192,7 +192,7 @@ func TestRouterDropAll(t *testing.T) {
 type stalledStore struct{ store.Store }
 
 func (stalledStore) Submit(*store.Batch, func(*store.Batch))                {}
-func (stalledStore) Read(context.Context, []quipu.Op, []quipu.Result) error { return quipu.ErrNotReady }
+func (stalledStore) Read(context.Context, []store.Op, []store.Result) error { return quipu.ErrNotReady }
 func (stalledStore) WhenCurrent(_ time.Duration, done func(error))          { done(quipu.ErrNotReady) }
 func (s stalledStore) Stale() (store.Reader, time.Duration)                 { return s, time.Minute }
 func (stalledStore) List(context.Context, store.ListRequest) (store.ListPage, error) {
@@ -202,18 +202,18 @@ func (stalledStore) List(context.Context, store.ListRequest) (store.ListPage, er
 // TestRouterStalledShard checks each way in which a split submission can stop waiting for a shard.
 func TestRouterStalledShard(t *testing.T) {
 	ops := append(incrs("t0", 2000), incrs("t1", 2000)...)
-	for name, run := range map[string]func(*testing.T, *pool.Router) []quipu.Result{
-		"deadline": func(t *testing.T, r *pool.Router) []quipu.Result { return do(t, r, ops) },
-		"cancel": func(t *testing.T, r *pool.Router) []quipu.Result {
+	for name, run := range map[string]func(*testing.T, *pool.Router) []store.Result{
+		"deadline": func(t *testing.T, r *pool.Router) []store.Result { return do(t, r, ops) },
+		"cancel": func(t *testing.T, r *pool.Router) []store.Result {
 			ctx, cancel := context.WithCancel(t.Context())
 			time.AfterFunc(time.Second, cancel)
-			start, results := time.Now(), make([]quipu.Result, len(ops))
+			start, results := time.Now(), make([]store.Result, len(ops))
 			if r.Do(ctx, ops, nil, results); time.Since(start) >= limit.Deadline {
 				t.Error("Do ignored the cancellation")
 			}
 			return results
 		},
-		"shutdown": func(t *testing.T, r *pool.Router) (results []quipu.Result) {
+		"shutdown": func(t *testing.T, r *pool.Router) (results []store.Result) {
 			r.Submit(&pool.Submission{Ops: ops, Done: func(s *pool.Submission) { results = s.Results }})
 			synctest.Wait()
 			ctx, cancel := context.WithTimeout(t.Context(), time.Second)
@@ -246,8 +246,8 @@ func TestRouterReadsWithFailedShard(t *testing.T) {
 	}
 	for _, reader := range []store.Reader{r, stale} {
 		checkValues(t, reader, 3)
-		ops := []quipu.Op{{Kind: quipu.KindGet, Tenant: "t0", Name: "a"}, {Kind: quipu.KindGet, Tenant: "t1", Name: "a"}}
-		if results := make([]quipu.Result, 2); reader.TryRead(ops, results) || reader.Read(t.Context(), ops, results) == nil {
+		ops := []store.Op{{Kind: store.KindGet, Tenant: "t0", Name: "a"}, {Kind: store.KindGet, Tenant: "t1", Name: "a"}}
+		if results := make([]store.Result, 2); reader.TryRead(ops, results) || reader.Read(t.Context(), ops, results) == nil {
 			t.Error("a read of both shards succeeded")
 		}
 		if _, err := reader.List(t.Context(), store.ListRequest{Target: store.ListTenants, Limit: 10}); err == nil {
@@ -301,10 +301,10 @@ func TestRouterListsTenants(t *testing.T) {
 }
 
 func TestRouterMigratesIDs(t *testing.T) {
-	var ops []quipu.Op
+	var ops []store.Op
 	for i := range 2000 {
 		op := incr([]string{"t1", "t3"}[i%2]) // shards 0 and 2 stay empty
-		op.Options = &quipu.Options{ID: quipu.RequestID{Key: fmt.Sprint("key", i)}}
+		op.Options = &store.Options{ID: store.RequestID{Key: fmt.Sprint("key", i)}}
 		ops = append(ops, op)
 	}
 	source := memshards.New(t, nil)
@@ -346,7 +346,7 @@ func TestRouterSubmitAll(t *testing.T) {
 	shards := memshards.New(t, nil)
 	done := make(chan *pool.Submission, 10)
 	var ss []*pool.Submission
-	for _, ops := range [][]quipu.Op{incrs("t0", 1), incrs("t1", 1), {incr("t2"), incr("t3")}, incrs("t0", 1), incrs("t1", 1)} {
+	for _, ops := range [][]store.Op{incrs("t0", 1), incrs("t1", 1), {incr("t2"), incr("t3")}, incrs("t0", 1), incrs("t1", 1)} {
 		ss = append(ss, &pool.Submission{Ops: ops, Done: func(s *pool.Submission) { done <- s }})
 	}
 	shards.SubmitAll(ss)
@@ -373,7 +373,7 @@ func TestRouterPassesThroughWithoutAllocating(t *testing.T) {
 	signal := func(*pool.Submission) { done <- struct{}{} }
 	ss := []*pool.Submission{
 		{Ops: incrs("t1", 3), Groups: []store.Group{{Count: 2}}, Done: signal},
-		{Ops: []quipu.Op{incr("t0"), incr("t2")}, Done: signal},
+		{Ops: []store.Op{incr("t0"), incr("t2")}, Done: signal},
 	}
 	allocs := testing.AllocsPerRun(100, func() {
 		r.SubmitAll(ss)

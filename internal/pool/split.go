@@ -4,22 +4,22 @@ import (
 	"context"
 	"sync"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/store"
 )
 
 // piece is a part of a submission that lies in one shard and fits in one batch.
 type piece struct {
-	ops     []quipu.Op
+	ops     []store.Op
 	groups  []store.Group
 	indexes []int // the position of each operation in the submission
 	bytes   int
-	results []quipu.Result
+	results []store.Result
 	replies []string
 }
 
 // isDropAll reports whether the piece is one shard's copy of a KindDropAll, which never shares a piece.
-func (p *piece) isDropAll() bool { return p.ops[0].Kind == quipu.KindDropAll }
+func (p *piece) isDropAll() bool { return p.ops[0].Kind == store.KindDropAll }
 
 // commitSplit commits s in pieces and fills in s.Results, which must have one element per operation. The
 // shards proceed concurrently, so a stalled shard does not use up the deadline of the others.
@@ -66,7 +66,7 @@ func (r *Router) split(s *Submission) (byShard [][]*piece) {
 		}
 		switch err := r.limits.Check(ops, group); {
 		case len(ops) == 0:
-		case len(group) == 0 && ops[0].Kind == quipu.KindDropAll:
+		case len(group) == 0 && ops[0].Kind == store.KindDropAll:
 			for shard := range byShard {
 				byShard[shard] = append(byShard[shard], &piece{ops: ops, indexes: []int{first}})
 			}
@@ -74,7 +74,7 @@ func (r *Router) split(s *Submission) (byShard [][]*piece) {
 			code := errorCode(err)
 			r.pools[0].stats.recordFailure(code, len(ops))
 			for i := range ops {
-				s.Results[first+i] = quipu.Result{Code: code}
+				s.Results[first+i] = store.Result{Code: code}
 			}
 		default:
 			shard := r.shardOf(ops[0].Tenant)
@@ -87,7 +87,7 @@ func (r *Router) split(s *Submission) (byShard [][]*piece) {
 
 // appendUnit adds ops, which start at index first of the submission, to the last piece or to a new piece.
 // group has at most one element.
-func (r *Router) appendUnit(pieces []*piece, first int, ops []quipu.Op, group []store.Group) []*piece {
+func (r *Router) appendUnit(pieces []*piece, first int, ops []store.Op, group []store.Group) []*piece {
 	size := encodedSize(ops, group)
 	if n := len(pieces); n == 0 || pieces[n-1].isDropAll() || pieces[n-1].bytes+size > r.limits.Bytes {
 		pieces = append(pieces, new(piece))
@@ -131,11 +131,11 @@ func (r *Router) commitPieces(ctx context.Context, shard int, pieces []*piece, t
 
 // mergeDropAll adds one more shard's result of a KindDropAll to total. If the shards' outcomes differ, the
 // outcome is unknown.
-func mergeDropAll(total *quipu.Result, r quipu.Result) {
+func mergeDropAll(total *store.Result, r store.Result) {
 	if total.Outcome() != r.Outcome() {
-		*total = quipu.Result{Code: quipu.CodeUnknown}
+		*total = store.Result{Code: quipu.CodeUnknown}
 		return
 	}
-	total.Old.Whole += r.Old.Whole
+	total.Old = quipu.Int(total.Old.Floor() + r.Old.Floor())
 	total.Replayed = total.Replayed && r.Replayed
 }

@@ -4,7 +4,7 @@ import (
 	"hash/maphash"
 	"time"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/reuse"
 	"github.com/quipudb/quipu/internal/store"
 )
@@ -17,7 +17,7 @@ import (
 // submission or any memory it refers to until Done is called. It may then reuse the submission.
 type Submission struct {
 	// Ops holds the operations in order. A read sees the writes that precede it.
-	Ops []quipu.Op
+	Ops []store.Op
 	// Groups holds non-overlapping ranges of Ops, sorted by First.
 	Groups []store.Group
 	// Requests is the number of client requests to report to the Meter. Zero counts as one. A negative
@@ -30,7 +30,7 @@ type Submission struct {
 	Resubmitted bool
 	// Results has one element per operation when Done is called. If the whole submission failed, every
 	// element has the same code. The slice is reused if it has enough capacity.
-	Results []quipu.Result
+	Results []store.Result
 	// Replies is either empty or has one element per operation when Done is called. Use Reply to read it.
 	Replies []string
 	// Done is called exactly once, perhaps before Submit returns, on any
@@ -78,7 +78,7 @@ func (s *Submission) fillResults(code quipu.Code) {
 	s.failure = code
 	s.resizeResults()
 	for i := range s.Results {
-		s.Results[i] = quipu.Result{Code: code}
+		s.Results[i] = store.Result{Code: code}
 	}
 }
 
@@ -86,7 +86,7 @@ func (s *Submission) fillResults(code quipu.Code) {
 func (s *Submission) resizeResults() {
 	s.Replies = reuse.Reset(s.Replies)
 	if cap(s.Results) < len(s.Ops) {
-		s.Results = make([]quipu.Result, len(s.Ops))
+		s.Results = make([]store.Result, len(s.Ops))
 	}
 	s.Results = s.Results[:len(s.Ops)]
 }
@@ -118,7 +118,7 @@ func (s *Submission) prepare() {
 // flowSeed is random, so that clients cannot craft a tenant name that shares another tenant's flow.
 var flowSeed = maphash.MakeSeed()
 
-func flowOf(ops []quipu.Op) flowID {
+func flowOf(ops []store.Op) flowID {
 	if len(ops) == 0 {
 		return sharedFlow
 	}

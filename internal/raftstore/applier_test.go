@@ -9,11 +9,12 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"go.etcd.io/raft/v3/raftpb"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/ledger"
 	"github.com/quipudb/quipu/internal/ledger/pebblekv"
 	"github.com/quipudb/quipu/internal/pool"
 	"github.com/quipudb/quipu/internal/raftstore/wal"
+	"github.com/quipudb/quipu/internal/store"
 	"github.com/quipudb/quipu/internal/testutil/poll"
 )
 
@@ -29,9 +30,9 @@ func backlogName(i int) string { return fmt.Sprintf("%0100d", i) }
 func writeBacklog(t *testing.T, p *pool.Pool) {
 	t.Helper()
 	for entry := range backlogEntries {
-		ops := make([]quipu.Op, namesPerEntry)
+		ops := make([]store.Op, namesPerEntry)
 		for i := range ops {
-			ops[i] = add(backlogName(entry*namesPerEntry+i), 1, quipu.RequestID{})
+			ops[i] = add(backlogName(entry*namesPerEntry+i), 1, store.RequestID{})
 		}
 		if r := do(t, p, ops...); r[0].Code != quipu.CodeOK {
 			t.Errorf("add: got %v, want OK", r[0].Code)
@@ -43,11 +44,11 @@ func writeBacklog(t *testing.T, p *pool.Pool) {
 // checkBacklog checks that l has applied each write of writeBacklog once.
 func checkBacklog(t *testing.T, l *ledger.DiskLedger) {
 	t.Helper()
-	ops := make([]quipu.Op, backlogEntries*namesPerEntry)
+	ops := make([]store.Op, backlogEntries*namesPerEntry)
 	for i := range ops {
-		ops[i] = quipu.Op{Kind: quipu.KindGet, Tenant: quipu.DefaultTenant, Name: backlogName(i)}
+		ops[i] = store.Op{Kind: store.KindGet, Tenant: quipu.DefaultTenant, Name: backlogName(i)}
 	}
-	results := make([]quipu.Result, len(ops))
+	results := make([]store.Result, len(ops))
 	if err := l.Read(t.Context(), l.LogTime(), ops, results); err != nil {
 		t.Fatal(err)
 	}

@@ -12,10 +12,11 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/ledger/backupfile"
 	"github.com/quipudb/quipu/internal/raftstore/datadir"
 	"github.com/quipudb/quipu/internal/raftstore/wal"
+	"github.com/quipudb/quipu/internal/store"
 	"github.com/quipudb/quipu/internal/testutil/poll"
 )
 
@@ -25,33 +26,33 @@ func diskConfig(dir, node string) Config {
 
 // openAndAdd opens a data directory, adds 1 to "c", adds 5 to "withID" with the request ID, and closes
 // the store. It returns the value of "c" and the result of the second add.
-func openAndAdd(t *testing.T, dir, node string, id quipu.RequestID) (value int64, withID quipu.Result) {
+func openAndAdd(t *testing.T, dir, node string, id store.RequestID) (value int64, withID store.Result) {
 	t.Helper()
 	s := open(t, diskConfig(dir, node))
 	p := newPool(t, s)
-	r := do(t, p, add("c", 1, quipu.RequestID{}), add("withID", 5, id))
+	r := do(t, p, add("c", 1, store.RequestID{}), add("withID", 5, id))
 	p.Close()
 	if err := s.Close(); err != nil {
 		t.Fatal(err)
 	}
-	return r[0].Value.Whole, r[1]
+	return r[0].Value.Floor(), r[1]
 }
 
 // TestBackup checks that an online backup restores all acknowledged writes and request IDs, and that
 // Restore rejects invalid archives.
 func TestBackup(t *testing.T) {
-	dir, id := t.TempDir(), quipu.NewIDSource(nil).Next()
+	dir, id := t.TempDir(), store.NewIDSource(nil).Next()
 	s := open(t, diskConfig(dir+"/a", "a"))
 	p := newPool(t, s)
 	for range 100 {
-		do(t, p, add("c", 1, quipu.RequestID{}))
+		do(t, p, add("c", 1, store.RequestID{}))
 	}
 	do(t, p, add("withID", 5, id))
 	var backup bytes.Buffer
 	if err := s.Backup(t.Context(), &backup, "" /* id */); err != nil {
 		t.Fatal(err)
 	}
-	do(t, p, add("c", 1, quipu.RequestID{}))
+	do(t, p, add("c", 1, store.RequestID{}))
 	p.Close()
 	s.Close()
 	if remaining, _ := filepath.Glob(dir + "/a/" + outgoingPrefix + "*"); len(remaining) > 0 {
@@ -84,13 +85,13 @@ func TestBackupAfterFailedCheckpoint(t *testing.T) {
 	dir := t.TempDir()
 	s := open(t, diskConfig(dir+"/a", "a"))
 	p := newPool(t, s)
-	do(t, p, add("c", 1, quipu.RequestID{}))
+	do(t, p, add("c", 1, store.RequestID{}))
 	canceled, cancel := context.WithCancel(t.Context())
 	cancel()
 	if _, _, err := s.replica.ledger.Checkpoint(canceled); err == nil {
 		t.Fatal("test setup: the checkpoint did not fail")
 	}
-	do(t, p, add("c", 1, quipu.RequestID{}))
+	do(t, p, add("c", 1, store.RequestID{}))
 	var backup bytes.Buffer
 	if err := s.Backup(t.Context(), &backup, "" /* id */); err != nil {
 		t.Fatal(err)
@@ -100,7 +101,7 @@ func TestBackupAfterFailedCheckpoint(t *testing.T) {
 	if _, err := Restore(&backup, dir+"/b", "b"); err != nil {
 		t.Fatal(err)
 	}
-	if v, _ := openAndAdd(t, dir+"/b", "b", quipu.RequestID{}); v != 3 {
+	if v, _ := openAndAdd(t, dir+"/b", "b", store.RequestID{}); v != 3 {
 		t.Errorf("got c = %d, want 3 (two restored adds and a new one)", v)
 	}
 }
@@ -110,7 +111,7 @@ func TestBackupAfterFailedCheckpoint(t *testing.T) {
 func TestElectionsAfterRestore(t *testing.T) {
 	t.Parallel()
 	dir, net := t.TempDir(), newNetwork()
-	openAndAdd(t, dir+"/a", "a", quipu.RequestID{})
+	openAndAdd(t, dir+"/a", "a", store.RequestID{})
 	s := open(t, diskConfig(dir+"/a", "a")) // the restart begins a second term
 	var backup bytes.Buffer
 	if err := errors.Join(s.Backup(t.Context(), &backup, "" /* id */), s.Close()); err != nil {
@@ -122,7 +123,7 @@ func TestElectionsAfterRestore(t *testing.T) {
 	nodes := startCluster(t, net, 3, ignoreFatal, func(cfg *Config) { cfg.FS, cfg.Dir = wal.DiskFS(), dir+"/"+cfg.NodeName })
 	for i, next := range []*member{nodes[1], nodes[2], nodes[0]} {
 		poll.UntilNoError(t, "the transfer", func() error { return next.TransferLeadership(t.Context(), next.cfg.NodeName) })
-		if got, want := do(t, next.pool, add("c", 1, quipu.RequestID{}))[0].Value, quipu.Int(int64(2+i)); got != want {
+		if got, want := do(t, next.pool, add("c", 1, store.RequestID{}))[0].Value, quipu.Int(int64(2+i)); got != want {
 			t.Errorf("got c = %v, want %v", got, want)
 		}
 	}
@@ -181,7 +182,7 @@ func (f readerFunc) Read(p []byte) (int, error) { return f(p) }
 // TestRecover checks that Recover creates a new cluster from a member's data directory and leaves the
 // original usable.
 func TestRecover(t *testing.T) {
-	dir, id := t.TempDir(), quipu.NewIDSource(nil).Next()
+	dir, id := t.TempDir(), store.NewIDSource(nil).Next()
 	if v, _ := openAndAdd(t, dir+"/a", "a", id); v != 1 {
 		t.Fatalf("got c = %d, want 1", v)
 	}
@@ -202,7 +203,7 @@ func TestRecoverAfterSnapshot(t *testing.T) {
 	for name, logContinues := range map[string]bool{"obsolete log": false, "current log": true} {
 		t.Run(name, func(t *testing.T) {
 			dir := t.TempDir()
-			openAndAdd(t, dir+"/a", "a", quipu.RequestID{})
+			openAndAdd(t, dir+"/a", "a", store.RequestID{})
 			_, recoverErr := Recover(dir+"/a", dir+"/b", "b") // installs a snapshot in b
 			before, verifyErr := Verify(wal.DiskFS(), dir+"/b")
 			log, err := wal.Open(dir+"/b/wal", wal.Options{FS: wal.DiskFS(), Inline: true})

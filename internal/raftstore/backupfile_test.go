@@ -11,8 +11,8 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
-	"github.com/quipudb/quipu"
 	"github.com/quipudb/quipu/internal/ledger/backupfile"
+	"github.com/quipudb/quipu/internal/store"
 )
 
 // smallBackup returns a backup of one counter with the value 5 and one request ID.
@@ -21,7 +21,7 @@ func smallBackup(t testing.TB) []byte {
 	defer s.Close()
 	p := newPool(t, s)
 	defer p.Close()
-	do(t, p, add("c", 5, quipu.NewIDSource(nil).Next()))
+	do(t, p, add("c", 5, store.NewIDSource(nil).Next()))
 	var backup bytes.Buffer
 	if err := s.Backup(t.Context(), &backup, "" /* id */); err != nil {
 		t.Fatal(err)
@@ -59,7 +59,7 @@ func TestVerifyBackup(t *testing.T) {
 	backup := smallBackup(t)
 	r, err := backupfile.Verify(t.Context(), bytes.NewReader(backup))
 	if err != nil || r.Backup.Node != "n" || r.State.Index != r.Backup.Entry || r.State.RequestIDs != 1 ||
-		len(r.State.Tenants) != 1 || r.State.Tenants[0].Sum.Whole != 5 {
+		len(r.State.Tenants) != 1 || r.State.Tenants[0].Sum.Floor() != 5 {
 		t.Errorf("got %+v, %v; want a backup of node n with the sum 5 and one request ID", r, err)
 	}
 

@@ -13,9 +13,10 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/network/peer"
 	"github.com/quipudb/quipu/internal/pool"
+	"github.com/quipudb/quipu/internal/store"
 	"github.com/quipudb/quipu/internal/testutil/poll"
 )
 
@@ -39,7 +40,7 @@ func BenchmarkMajority(b *testing.B) {
 				for c := range callers {
 					wg.Go(func() {
 						rng, done := rand.New(rand.NewPCG(uint64(c), 1)), make(chan struct{}, 1)
-						sub := &pool.Submission{Ops: make([]quipu.Op, batch), Done: func(*pool.Submission) { done <- struct{}{} }}
+						sub := &pool.Submission{Ops: make([]store.Op, batch), Done: func(*pool.Submission) { done <- struct{}{} }}
 						request := make([]byte, 0, batch*len(counterName(0))) // names alias this buffer, as in the API servers
 						for i := c; i < n; i += callers {
 							request = request[:0]
@@ -47,7 +48,7 @@ func BenchmarkMajority(b *testing.B) {
 								at := len(request)
 								request = appendCounterName(request, number(rng, i*batch+j))
 								name := unsafe.String(&request[at], len(request)-at)
-								sub.Ops[j] = quipu.Op{Kind: quipu.KindAdd, Tenant: quipu.DefaultTenant, Name: name, Value: quipu.Int(1)}
+								sub.Ops[j] = store.Op{Kind: store.KindAdd, Tenant: quipu.DefaultTenant, Name: name, Value: quipu.Int(1)}
 							}
 							p.Submit(sub)
 							<-done
@@ -71,16 +72,16 @@ func BenchmarkMajority(b *testing.B) {
 			b.ReportMetric(float64(b.N)*batch/b.Elapsed().Seconds(), "adds/s")
 			b.ReportMetric(float64(cpuTime()-before)/float64(b.N*batch), "cpu-ns/add")
 
-			ops := make([]quipu.Op, names)
+			ops := make([]store.Op, names)
 			for i := range ops {
-				ops[i] = quipu.Op{Kind: quipu.KindGet, Tenant: quipu.DefaultTenant, Name: counterName(i)}
+				ops[i] = store.Op{Kind: store.KindGet, Tenant: quipu.DefaultTenant, Name: counterName(i)}
 			}
-			total, results := int64(0), make([]quipu.Result, names)
+			total, results := int64(0), make([]store.Result, names)
 			if err := p.Read(b.Context(), ops, results); err != nil {
 				b.Fatal(err)
 			}
 			for i := range results {
-				total += results[i].Value.Whole
+				total += results[i].Value.Floor()
 			}
 			if total != acknowledged {
 				b.Fatalf("got total %d, want %d", total, acknowledged)
@@ -123,7 +124,7 @@ func BenchmarkOneCommit(b *testing.B) {
 	if err := baseline.Sync(); err != nil {
 		b.Fatal(err)
 	}
-	ops, results := []quipu.Op{add(counterName(1), 1, quipu.RequestID{})}, make([]quipu.Result, 1)
+	ops, results := []store.Op{add(counterName(1), 1, store.RequestID{})}, make([]store.Result, 1)
 	var commits, syncs []time.Duration
 	for i := 0; b.Loop(); i++ {
 		start := time.Now()
@@ -140,7 +141,7 @@ func BenchmarkOneCommit(b *testing.B) {
 		commits, syncs = append(commits, done.Sub(start)), append(syncs, time.Since(done))
 	}
 	if want := int64(len(commits)); results[0].Value != quipu.Int(want) {
-		b.Fatalf("got value %d, want %d", results[0].Value.Whole, want)
+		b.Fatalf("got value %d, want %d", results[0].Value.Floor(), want)
 	}
 	slices.Sort(commits)
 	slices.Sort(syncs)

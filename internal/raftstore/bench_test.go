@@ -6,8 +6,9 @@ import (
 	"sync"
 	"testing"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/pool"
+	"github.com/quipudb/quipu/internal/store"
 )
 
 // BenchmarkBursts measures adds through the pool and a single node, without an API server. 50
@@ -29,13 +30,13 @@ func BenchmarkBursts(b *testing.B) {
 				}
 				defer p.Close()
 				rng := rand.New(rand.NewPCG(1, 2))
-				ids := quipu.NewIDSource(nil)
+				ids := store.NewIDSource(nil)
 				var wg sync.WaitGroup
 				subs := make([]*pool.Submission, connections)
 				for i := range subs {
-					subs[i] = &pool.Submission{Ops: make([]quipu.Op, burst), Done: func(*pool.Submission) { wg.Done() }}
+					subs[i] = &pool.Submission{Ops: make([]store.Op, burst), Done: func(*pool.Submission) { wg.Done() }}
 					for j := range subs[i].Ops {
-						subs[i].Ops[j] = quipu.Op{Kind: quipu.KindAdd, Tenant: quipu.DefaultTenant, Value: quipu.Int(1)}
+						subs[i].Ops[j] = store.Op{Kind: store.KindAdd, Tenant: quipu.DefaultTenant, Value: quipu.Int(1)}
 					}
 				}
 				fillOps := func(name func() int, withID bool) {
@@ -45,7 +46,7 @@ func BenchmarkBursts(b *testing.B) {
 							op.Name = fmt.Sprintf("counter:%012d", name())
 							op.Options = nil
 							if withID {
-								op.Options = &quipu.Options{ID: ids.Next()}
+								op.Options = &store.Options{ID: ids.Next()}
 							}
 						}
 					}

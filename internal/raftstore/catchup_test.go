@@ -7,8 +7,9 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/raftstore/wal"
+	"github.com/quipudb/quipu/internal/store"
 	"github.com/quipudb/quipu/internal/testutil/poll"
 )
 
@@ -53,7 +54,7 @@ func TestCatchUpDoesNotBlockCommits(t *testing.T) {
 	addMany := func(m *member) {
 		for range 100 {
 			want++
-			if r := do(t, m.pool, add("c", 1, quipu.RequestID{})); r[0].Code != quipu.CodeOK || r[0].Value != quipu.Int(want) {
+			if r := do(t, m.pool, add("c", 1, store.RequestID{})); r[0].Code != quipu.CodeOK || r[0].Value != quipu.Int(want) {
 				t.Errorf("add: got %+v, want value %d", r[0], want)
 				return
 			}

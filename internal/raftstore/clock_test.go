@@ -11,7 +11,8 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
+	"github.com/quipudb/quipu/internal/store"
 	"github.com/quipudb/quipu/internal/testutil/poll"
 )
 
@@ -217,7 +218,7 @@ func TestClusterClockRepair(t *testing.T) {
 	expectLogTime(0)
 	restartAll(0)
 	expectLogTime(0)
-	if r := do(t, nodes[0].pool, add("c", 1, quipu.NewIDSource(time.Now).Next())); r[0].Code != quipu.CodeOK {
+	if r := do(t, nodes[0].pool, add("c", 1, store.NewIDSource(time.Now).Next())); r[0].Code != quipu.CodeOK {
 		t.Errorf("add with a new UUIDv7: got %v, want OK", r[0].Code)
 	}
 	for _, m := range nodes {

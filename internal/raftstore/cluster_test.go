@@ -15,10 +15,11 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/pool"
 	"github.com/quipudb/quipu/internal/raftstore/datadir"
 	"github.com/quipudb/quipu/internal/raftstore/wal"
+	"github.com/quipudb/quipu/internal/store"
 	"github.com/quipudb/quipu/internal/testutil/poll"
 )
 
@@ -222,13 +223,13 @@ func TestCluster(t *testing.T) {
 	t.Parallel()
 	nodes := startCluster(t, newNetwork(), 3)
 	for i := range int64(30) {
-		if r := do(t, nodes[i%3].pool, add("c", 1, quipu.RequestID{})); r[0].Value != quipu.Int(i+1) {
+		if r := do(t, nodes[i%3].pool, add("c", 1, store.RequestID{})); r[0].Value != quipu.Int(i+1) {
 			t.Fatalf("add: got %+v, want value %d", r[0], i+1)
 		}
 	}
 	for _, m := range nodes {
-		results := make([]quipu.Result, 1)
-		ops := []quipu.Op{{Kind: quipu.KindGet, Tenant: quipu.DefaultTenant, Name: "c"}}
+		results := make([]store.Result, 1)
+		ops := []store.Op{{Kind: store.KindGet, Tenant: quipu.DefaultTenant, Name: "c"}}
 		if err := m.pool.Read(t.Context(), ops, results); err != nil || results[0].Value != quipu.Int(30) {
 			t.Fatalf("read: got %+v, %v; want value 30", results[0], err)
 		}
@@ -245,13 +246,13 @@ func TestRequestIDsAfterLongOutage(t *testing.T) {
 	t.Parallel()
 	net := newNetwork()
 	nodes := startCluster(t, net, 3)
-	do(t, nodes[0].pool, add("c", 1, quipu.RequestID{}))
+	do(t, nodes[0].pool, add("c", 1, store.RequestID{}))
 	for _, m := range nodes {
 		m.stop()
 	}
 	const outage = 30 * time.Hour
 	net.dropStatus.Store(true)
-	ids := quipu.NewIDSource(func() time.Time { return time.Now().Add(outage) })
+	ids := store.NewIDSource(func() time.Time { return time.Now().Add(outage) })
 	var tries atomic.Int64
 	var wg sync.WaitGroup
 	for _, m := range nodes {
@@ -354,7 +355,7 @@ func TestJoinAcrossRestart(t *testing.T) {
 	}
 	second := net.start(t, cfg, "n1")
 	poll.Until(t, "n2 to be ready", func() bool { return second.Ready() == nil })
-	if r := do(t, second.pool, add("c", 1, quipu.RequestID{})); r[0].Value != quipu.Int(1) {
+	if r := do(t, second.pool, add("c", 1, store.RequestID{})); r[0].Value != quipu.Int(1) {
 		t.Fatalf("add: got %+v, want value 1", r[0])
 	}
 	second.stop()
@@ -469,9 +470,9 @@ func TestClusterUnderFaults(t *testing.T) {
 					if n == 60 && i != victim {
 						<-faultInjected
 					}
-					r := make([]quipu.Result, 1)
+					r := make([]store.Result, 1)
 					ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
-					m.pool.Do(ctx, []quipu.Op{add("c", 1, quipu.RequestID{})}, nil, r)
+					m.pool.Do(ctx, []store.Op{add("c", 1, store.RequestID{})}, nil, r)
 					cancel()
 					mu.Lock()
 					sent++
@@ -512,12 +513,12 @@ func TestClusterUnderFaults(t *testing.T) {
 			return true
 		})
 		for i, m := range nodes {
-			r := make([]quipu.Result, 1)
-			ops := []quipu.Op{{Kind: quipu.KindGet, Tenant: quipu.DefaultTenant, Name: "c"}}
+			r := make([]store.Result, 1)
+			ops := []store.Op{{Kind: store.KindGet, Tenant: quipu.DefaultTenant, Name: "c"}}
 			if err := m.pool.Read(t.Context(), ops, r); err != nil {
 				t.Fatal(err)
 			}
-			if v := r[0].Value.Whole; v < acked || v > acked+unknown {
+			if v := r[0].Value.Floor(); v < acked || v > acked+unknown {
 				t.Fatalf("round %d, node %d: got %d, want %d to %d (%d sent)", round, i+1, v, acked, acked+unknown, sent)
 			}
 		}
@@ -618,10 +619,10 @@ func TestSlowDisk(t *testing.T) {
 	disk.Lock()
 	before := slowNode.pipeline.writer.writes.Load()
 	for range adds {
-		do(t, nodes[0].pool, add("c", 1, quipu.RequestID{}))
+		do(t, nodes[0].pool, add("c", 1, store.RequestID{}))
 	}
 	disk.Unlock()
-	if r := do(t, slowNode.pool, add("c", 1, quipu.RequestID{})); r[0].Value != quipu.Int(adds+1) {
+	if r := do(t, slowNode.pool, add("c", 1, store.RequestID{})); r[0].Value != quipu.Int(adds+1) {
 		t.Errorf("add: got %+v, want value %d", r[0], adds+1)
 	}
 	if n := slowNode.pipeline.writer.writes.Load() - before; n > adds/2 {

@@ -8,8 +8,9 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/raftstore/datadir"
+	"github.com/quipudb/quipu/internal/store"
 )
 
 // TestCorruptState checks that corrupt sstable blocks fail the store with ErrCorrupt and a remedy,
@@ -24,9 +25,9 @@ func TestCorruptState(t *testing.T) {
 				p := newPool(t, s)
 				defer p.Close()
 				for i := from; i < names && !failed; i += 100 {
-					ops := make([]quipu.Op, 100)
+					ops := make([]store.Op, 100)
 					for k := range ops {
-						ops[k] = add(fmt.Sprint("a counter of some length ", i+k), 1, quipu.RequestID{})
+						ops[k] = add(fmt.Sprint("a counter of some length ", i+k), 1, store.RequestID{})
 					}
 					failed = do(t, p, ops...)[0].Code != quipu.CodeOK
 				}
@@ -83,7 +84,7 @@ func TestMissingFiles(t *testing.T) {
 			fs := vfs.NewMem()
 			s := open(t, testConfig(fs))
 			p := newPool(t, s)
-			do(t, p, add("c", 1, quipu.RequestID{}))
+			do(t, p, add("c", 1, store.RequestID{}))
 			p.Close()
 			if err := s.Close(); err != nil {
 				t.Fatal(err)

@@ -19,8 +19,9 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/pool"
+	"github.com/quipudb/quipu/internal/store"
 )
 
 // crashDisk is an in-memory file system that can be cloned, while in use, in the state that a crash
@@ -79,15 +80,15 @@ func TestCrash(t *testing.T) {
 			s := open(t, cfg)
 			p := newPool(t, s)
 			for name, minValue := range acked {
-				ops := []quipu.Op{{Kind: quipu.KindGet, Tenant: quipu.DefaultTenant, Name: name}}
-				results := make([]quipu.Result, 1)
+				ops := []store.Op{{Kind: store.KindGet, Tenant: quipu.DefaultTenant, Name: name}}
+				results := make([]store.Result, 1)
 				if err := p.Read(context.Background(), ops, results); err != nil {
 					t.Fatal(err)
 				}
-				if v := results[0].Value.Whole; v < minValue || v > sent[name] {
+				if v := results[0].Value.Floor(); v < minValue || v > sent[name] {
 					t.Fatalf("seed %d, run %d: got %s = %d, want %d (acknowledged) to %d (sent)", seed, run, name, v, minValue, sent[name])
 				}
-				acked[name], sent[name] = results[0].Value.Whole, results[0].Value.Whole
+				acked[name], sent[name] = results[0].Value.Floor(), results[0].Value.Floor()
 			}
 			var mu sync.Mutex
 			var wg sync.WaitGroup
@@ -97,9 +98,9 @@ func TestCrash(t *testing.T) {
 				wr := rand.New(rand.NewPCG(seed, uint64(100+worker)))
 				wg.Go(func() {
 					for range 200 {
-						var ops []quipu.Op
+						var ops []store.Op
 						for range 1 + wr.IntN(40) {
-							ops = append(ops, add(fmt.Sprint("c", wr.IntN(50)), 1, quipu.RequestID{}))
+							ops = append(ops, add(fmt.Sprint("c", wr.IntN(50)), 1, store.RequestID{}))
 						}
 						mu.Lock()
 						if crashed == nil {
@@ -108,7 +109,7 @@ func TestCrash(t *testing.T) {
 							}
 						}
 						mu.Unlock()
-						results := make([]quipu.Result, len(ops))
+						results := make([]store.Result, len(ops))
 						p.Do(context.Background(), ops, nil, results)
 						mu.Lock()
 						if crashed == nil {
@@ -150,14 +151,14 @@ func runWorkload(cfg Config, tally *tally) error {
 			return err
 		}
 		for step := range workloadSteps {
-			ops := []quipu.Op{keyedAdd(run, step), {
-				Kind: quipu.KindAddItem, Tenant: quipu.DefaultTenant, Name: "items", Member: fmt.Sprint(run, "/", step),
+			ops := []store.Op{keyedAdd(run, step), {
+				Kind: store.KindAddItem, Tenant: quipu.DefaultTenant, Name: "items", Member: fmt.Sprint(run, "/", step),
 			}}
 			for i := range 12 {
-				ops = append(ops, add(fmt.Sprint("c", (step*7+i*5)%40), 1, quipu.RequestID{}))
+				ops = append(ops, add(fmt.Sprint("c", (step*7+i*5)%40), 1, store.RequestID{}))
 			}
 			tally.record(tally.sent, ops, nil)
-			results := make([]quipu.Result, len(ops))
+			results := make([]store.Result, len(ops))
 			p.Do(context.Background(), ops, nil, results)
 			tally.record(tally.acked, ops, results)
 			if step%8 == 5 {
@@ -180,8 +181,8 @@ const (
 )
 
 // keyedAdd returns the workload's add with a request ID for the given step.
-func keyedAdd(run, step int) quipu.Op {
-	return add(fmt.Sprintf("keyed-%d-%d", run, step), 3, quipu.RequestID{Key: fmt.Sprintf("once-%d-%d", run, step)})
+func keyedAdd(run, step int) store.Op {
+	return add(fmt.Sprintf("keyed-%d-%d", run, step), 3, store.RequestID{Key: fmt.Sprintf("once-%d-%d", run, step)})
 }
 
 // tally holds the sent and acknowledged totals for each name.
@@ -194,17 +195,17 @@ type tally struct {
 func newTally() *tally { return &tally{sent: map[string]int64{}, acked: map[string]int64{}} }
 
 // record adds the successful operations to totals, or all operations if results is nil.
-func (t *tally) record(totals map[string]int64, ops []quipu.Op, results []quipu.Result) {
+func (t *tally) record(totals map[string]int64, ops []store.Op, results []store.Result) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for i := range ops {
 		if results != nil && results[i].Code != quipu.CodeOK {
 			continue
 		}
-		if ops[i].Kind == quipu.KindAddItem {
+		if ops[i].Kind == store.KindAddItem {
 			totals[ops[i].Name]++
 		} else {
-			totals[ops[i].Name] += ops[i].Value.Whole
+			totals[ops[i].Name] += ops[i].Value.Floor()
 		}
 		if t.out != nil {
 			label := "sent"
@@ -237,24 +238,24 @@ func (t *tally) check(cfg Config) error {
 	defer p.Close()
 	before := map[string]int64{}
 	for name, sent := range t.sent {
-		op := quipu.Op{Kind: quipu.KindGet, Tenant: quipu.DefaultTenant, Name: name}
+		op := store.Op{Kind: store.KindGet, Tenant: quipu.DefaultTenant, Name: name}
 		if name == "items" {
-			op.Kind = quipu.KindCount
+			op.Kind = store.KindCount
 		}
-		r := make([]quipu.Result, 1)
-		if err := p.Read(context.Background(), []quipu.Op{op}, r); err != nil {
+		r := make([]store.Result, 1)
+		if err := p.Read(context.Background(), []store.Op{op}, r); err != nil {
 			return err
 		}
-		before[name] = r[0].Value.Whole
-		if v := r[0].Value.Whole; v < t.acked[name] || v > sent {
+		before[name] = r[0].Value.Floor()
+		if v := r[0].Value.Floor(); v < t.acked[name] || v > sent {
 			return fmt.Errorf("got %s = %d, want %d (acknowledged) to %d (sent)", name, v, t.acked[name], sent)
 		}
 	}
 	for run := range workloadRuns {
 		for step := range workloadSteps {
 			op := keyedAdd(run, step)
-			r := make([]quipu.Result, 1)
-			p.Do(context.Background(), []quipu.Op{op}, nil, r)
+			r := make([]store.Result, 1)
+			p.Do(context.Background(), []store.Op{op}, nil, r)
 			if r[0].Code != quipu.CodeOK || r[0].Value != quipu.Int(3) || r[0].Replayed != (before[op.Name] == 3) {
 				return fmt.Errorf("retry of %s at value %d: got %+v, want 3, replayed only if already applied",
 					op.Name, before[op.Name], r[0])

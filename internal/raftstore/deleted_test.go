@@ -15,9 +15,10 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/pool"
 	"github.com/quipudb/quipu/internal/raftstore/wal"
+	"github.com/quipudb/quipu/internal/store"
 	"github.com/quipudb/quipu/internal/testutil/poll"
 	"github.com/quipudb/quipu/internal/testutil/sstdump"
 )
@@ -32,53 +33,53 @@ const (
 )
 
 // secretOps returns one operation for each of secretCount incompressible names, or items of one set.
-func secretOps(kind quipu.Kind, options *quipu.Options) []quipu.Op {
-	ops := make([]quipu.Op, secretCount)
+func secretOps(kind store.Kind, options *store.Options) []store.Op {
+	ops := make([]store.Op, secretCount)
 	for i := range ops {
 		text := fmt.Sprintf("%s-%x", secret, sha256.Sum256(fmt.Append(nil, i)))
-		ops[i] = quipu.Op{Kind: kind, Tenant: secretTenant, Name: text, Options: options}
+		ops[i] = store.Op{Kind: kind, Tenant: secretTenant, Name: text, Options: options}
 		switch kind {
-		case quipu.KindAddItem, quipu.KindRemoveItem:
+		case store.KindAddItem, store.KindRemoveItem:
 			ops[i].Name, ops[i].Member = secret+"-set", text
-		case quipu.KindAdd:
+		case store.KindAdd:
 			ops[i].Value = quipu.Int(1)
 		}
 	}
 	return ops
 }
 
-func ttl(ms int64) *quipu.Options {
-	return &quipu.Options{Expiry: quipu.Expiry{Mode: quipu.ExpirySet, Ms: ms}}
+func ttl(ms int64) *store.Options {
+	return &store.Options{Expiry: store.Expiry{Mode: store.ExpirySet, Ms: ms}}
 }
 
 // deletion is one way of deleting data. Each leaves secretTenant with the given number of names.
 type deletion struct {
 	name           string
-	create, delete []quipu.Op
+	create, delete []store.Op
 	remaining      int64
 }
 
 func deletions() []deletion {
-	counters, items := secretOps(quipu.KindAdd, nil), secretOps(quipu.KindAddItem, nil)
-	expiring := secretOps(quipu.KindAdd, ttl(365*24*time.Hour.Milliseconds()))
-	drop := quipu.Op{Kind: quipu.KindDropTenant, Tenant: secretTenant}
-	again := quipu.Op{Kind: quipu.KindAdd, Tenant: secretTenant, Name: "again", Value: quipu.Int(1), Options: expiring[0].Options}
-	onSet := func(kind quipu.Kind, options *quipu.Options) []quipu.Op {
-		return []quipu.Op{{Kind: kind, Tenant: secretTenant, Name: items[0].Name, Options: options}}
+	counters, items := secretOps(store.KindAdd, nil), secretOps(store.KindAddItem, nil)
+	expiring := secretOps(store.KindAdd, ttl(365*24*time.Hour.Milliseconds()))
+	drop := store.Op{Kind: store.KindDropTenant, Tenant: secretTenant}
+	again := store.Op{Kind: store.KindAdd, Tenant: secretTenant, Name: "again", Value: quipu.Int(1), Options: expiring[0].Options}
+	onSet := func(kind store.Kind, options *store.Options) []store.Op {
+		return []store.Op{{Kind: kind, Tenant: secretTenant, Name: items[0].Name, Options: options}}
 	}
 	return []deletion{
-		{"tenant", slices.Concat(expiring, items), []quipu.Op{drop}, 0},
-		{"all tenants", slices.Concat(expiring, items), []quipu.Op{{Kind: quipu.KindDropAll, Tenant: quipu.DefaultTenant}}, 0},
-		{"recreated tenant", slices.Concat(expiring, items), []quipu.Op{drop, again}, 1},
-		{"counters", expiring, secretOps(quipu.KindDelete, nil), 0},
-		{"set", items, onSet(quipu.KindDelete, nil), 0},
-		{"items", items, secretOps(quipu.KindRemoveItem, nil), 0},
-		{"expired counters", counters, secretOps(quipu.KindExpire, ttl(1)), 0},
-		{"expired set", items, onSet(quipu.KindExpire, ttl(1)), 0},
+		{"tenant", slices.Concat(expiring, items), []store.Op{drop}, 0},
+		{"all tenants", slices.Concat(expiring, items), []store.Op{{Kind: store.KindDropAll, Tenant: quipu.DefaultTenant}}, 0},
+		{"recreated tenant", slices.Concat(expiring, items), []store.Op{drop, again}, 1},
+		{"counters", expiring, secretOps(store.KindDelete, nil), 0},
+		{"set", items, onSet(store.KindDelete, nil), 0},
+		{"items", items, secretOps(store.KindRemoveItem, nil), 0},
+		{"expired counters", counters, secretOps(store.KindExpire, ttl(1)), 0},
+		{"expired set", items, onSet(store.KindExpire, ttl(1)), 0},
 	}
 }
 
-func mustDo(t *testing.T, p *pool.Pool, ops ...quipu.Op) {
+func mustDo(t *testing.T, p *pool.Pool, ops ...store.Op) {
 	t.Helper()
 	for chunk := range slices.Chunk(ops, 200) {
 		for i, r := range do(t, p, chunk...) {
@@ -91,7 +92,7 @@ func mustDo(t *testing.T, p *pool.Pool, ops ...quipu.Op) {
 
 // run creates the data, saves it on the given stores if there are any, and deletes it. It then adds 5 to
 // the counter "live" with a request ID, and returns that operation.
-func (d *deletion) run(t *testing.T, p *pool.Pool, saveOn ...*Store) quipu.Op {
+func (d *deletion) run(t *testing.T, p *pool.Pool, saveOn ...*Store) store.Op {
 	t.Helper()
 	mustDo(t, p, d.create...)
 	for _, s := range saveOn {
@@ -104,15 +105,15 @@ func (d *deletion) run(t *testing.T, p *pool.Pool, saveOn ...*Store) quipu.Op {
 		})
 	}
 	mustDo(t, p, d.delete...)
-	live := add("live", 5, quipu.NewIDSource(nil).Next())
+	live := add("live", 5, store.NewIDSource(nil).Next())
 	mustDo(t, p, live)
 	return live
 }
 
 // check verifies the live data after run.
-func (d *deletion) check(t *testing.T, s *Store, p *pool.Pool, live quipu.Op) {
+func (d *deletion) check(t *testing.T, s *Store, p *pool.Pool, live store.Op) {
 	t.Helper()
-	if r := do(t, p, live, add("live", 0, quipu.RequestID{})); !r[0].Replayed || r[0].Value != quipu.Int(5) || r[1].Value != quipu.Int(5) {
+	if r := do(t, p, live, add("live", 0, store.RequestID{})); !r[0].Replayed || r[0].Value != quipu.Int(5) || r[1].Value != quipu.Int(5) {
 		t.Errorf("retry and read: got %+v, want a replay and the value 5", r)
 	}
 	if n, err := s.Size(t.Context(), secretTenant); n != d.remaining || err != nil {
@@ -233,7 +234,7 @@ func TestReclaimOnIdleCluster(t *testing.T) {
 			waitForReclaim(t, m.Store)
 			d.check(t, m.Store, m.pool, live)
 		}
-		mustDo(t, nodes[0].pool, quipu.Op{Kind: quipu.KindDropAll, Tenant: quipu.DefaultTenant})
+		mustDo(t, nodes[0].pool, store.Op{Kind: store.KindDropAll, Tenant: quipu.DefaultTenant})
 	}
 }
 
@@ -282,7 +283,7 @@ func TestLogKeptForPeerIsReclaimed(t *testing.T) {
 		leader.server.drop(m.id) // the snapshots from joining would keep the log for a minute
 	}
 	lagging.endpoint.setPartitioned(true)
-	mustDo(t, leader.pool, secretOps(quipu.KindAdd, nil)...)
+	mustDo(t, leader.pool, secretOps(store.KindAdd, nil)...)
 	if err := leader.checkpoints.checkpoint(); err != nil {
 		t.Fatal(err)
 	}
@@ -316,9 +317,9 @@ func TestReclaimSchedule(t *testing.T) {
 				got, s.reclaimer.exhaustive, wantCheckpoints, wantExhaustive)
 		}
 	}
-	mustDo(t, p, add("c", 1, quipu.RequestID{}))
+	mustDo(t, p, add("c", 1, store.RequestID{}))
 	round(0, false)
-	mustDo(t, p, quipu.Op{Kind: quipu.KindDelete, Tenant: quipu.DefaultTenant, Name: "c"})
+	mustDo(t, p, store.Op{Kind: store.KindDelete, Tenant: quipu.DefaultTenant, Name: "c"})
 	round(1, false)
 	round(1, false)
 	elapsed.Store(int64(exhaustiveInterval))

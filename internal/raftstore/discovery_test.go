@@ -8,7 +8,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/internal/store"
 )
 
 // TestSplitClusterAfterRestore checks that a restored or recovered node tolerates only the cluster that it replaced.
@@ -21,7 +21,7 @@ func TestSplitClusterAfterRestore(t *testing.T) {
 		return cfg
 	}
 	old := net.start(t, config("old"))
-	do(t, old.pool, add("c", 7, quipu.RequestID{}))
+	do(t, old.pool, add("c", 7, store.RequestID{}))
 	var backup bytes.Buffer
 	if err := old.Backup(t.Context(), &backup, ""); err != nil {
 		t.Fatal(err)

@@ -15,7 +15,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
 	"go.etcd.io/raft/v3"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/ledger"
 	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/pool"
@@ -68,7 +68,7 @@ func (c *callCluster) roles() (leader *member, followers []*member) {
 }
 
 // pauseCall submits op through m, and returns while op is being evaluated.
-func (c *callCluster) pauseCall(m *member, op quipu.Op) (result <-chan outcome, resume func()) {
+func (c *callCluster) pauseCall(m *member, op store.Op) (result <-chan outcome, resume func()) {
 	paused, resumed := make(chan struct{}), make(chan struct{})
 	c.evaluator.hook.Store(new(func() {
 		close(paused)
@@ -95,32 +95,35 @@ func (c *callCluster) expect(result <-chan outcome, value int64) outcome {
 func (c *callCluster) expectTotal(want int64, nodes ...*member) {
 	c.Helper()
 	for _, m := range nodes {
-		results := make([]quipu.Result, 1)
-		err := m.Read(c.Context(), []quipu.Op{{Kind: quipu.KindGet, Tenant: quipu.DefaultTenant, Name: "c"}}, results)
+		results := make([]store.Result, 1)
+		err := m.Read(c.Context(), []store.Op{{Kind: store.KindGet, Tenant: quipu.DefaultTenant, Name: "c"}}, results)
 		if err != nil || results[0].Value != quipu.Int(want) {
-			c.Fatalf("read on %s: got %d, %v; want %d", m.cfg.NodeName, results[0].Value.Whole, err, want)
+			c.Fatalf("read on %s: got %d, %v; want %d", m.cfg.NodeName, results[0].Value.Floor(), err, want)
 		}
 	}
 }
 
 // outcome is the result of an operation. For a call, Value is the number at the start of the reply.
 type outcome struct {
-	quipu.Result
+	store.Result
 	reply string
 }
 
-func submit(p *pool.Pool, op quipu.Op) <-chan outcome {
+func submit(p *pool.Pool, op store.Op) <-chan outcome {
 	result := make(chan outcome, 1)
-	p.Submit(&pool.Submission{Ops: []quipu.Op{op}, Deadline: time.Now().Add(poll.Timeout), Done: func(s *pool.Submission) {
+	p.Submit(&pool.Submission{Ops: []store.Op{op}, Deadline: time.Now().Add(poll.Timeout), Done: func(s *pool.Submission) {
 		o := outcome{s.Results[0], s.Reply(0)}
-		_, _ = fmt.Sscan(o.reply, &o.Value.Whole) // only a call has a reply
+		var n int64
+		if _, err := fmt.Sscan(o.reply, &n); err == nil { // only a call has a reply
+			o.Value = quipu.Int(n)
+		}
 		result <- o
 	}})
 	return result
 }
 
 // increment returns a call that reads the counter "c" and then sets it to the next value.
-func increment(id quipu.RequestID) quipu.Op {
+func increment(id store.RequestID) store.Op {
 	return storetest.Increment(quipu.DefaultTenant, "c", 1).Op(quipu.DefaultTenant, id)
 }
 
@@ -143,9 +146,9 @@ func TestCallsOnHotName(t *testing.T) {
 	values := make([]int64, clients*opsPerClient)
 	var wg sync.WaitGroup
 	for client := range clients {
-		op := increment(quipu.RequestID{})
+		op := increment(store.RequestID{})
 		if client%2 == 0 {
-			op = add("c", 1, quipu.RequestID{})
+			op = add("c", 1, store.RequestID{})
 		}
 		wg.Go(func() {
 			for i := range opsPerClient {
@@ -153,7 +156,7 @@ func TestCallsOnHotName(t *testing.T) {
 				if got.Code != quipu.CodeOK {
 					t.Errorf("%v: got %v, want OK", op.Kind, got.Code)
 				}
-				values[client*opsPerClient+i] = got.Value.Whole
+				values[client*opsPerClient+i] = got.Value.Floor()
 			}
 		})
 	}
@@ -178,10 +181,10 @@ func TestCallsOnHotName(t *testing.T) {
 func TestHoldDuringEvaluation(t *testing.T) {
 	c := startCallCluster(t, stableLeader)
 	leader, followers := c.roles()
-	first, resume := c.pauseCall(followers[0], increment(quipu.RequestID{}))
-	second := submit(followers[1].pool, increment(quipu.RequestID{}))
+	first, resume := c.pauseCall(followers[0], increment(store.RequestID{}))
+	second := submit(followers[1].pool, increment(store.RequestID{}))
 	poll.Until(t, "the second call to be held", func() bool { return leader.heldBatches() > 0 })
-	plain := submit(leader.pool, add("other", 1, quipu.RequestID{}))
+	plain := submit(leader.pool, add("other", 1, store.RequestID{}))
 	for _, m := range c.nodes {
 		settings := ledger.Entry{Type: ledger.EntrySettings, Settings: ledger.Settings{RetentionMs: 1e6}}
 		m.pipeline.router.proposeIdempotent(ledger.AppendEntry(nil, &settings))
@@ -203,7 +206,7 @@ func TestHoldDuringEvaluation(t *testing.T) {
 func TestEntryBeforeEvaluatedBatch(t *testing.T) {
 	c := startCallCluster(t, stableLeader)
 	leader, followers := c.roles()
-	result, resume := c.pauseCall(followers[0], increment(quipu.RequestID{}))
+	result, resume := c.pauseCall(followers[0], increment(store.RequestID{}))
 	entry := ledger.AppendEntry(nil, &ledger.Entry{Type: ledger.EntryTime})
 	leader.pipeline.stepper.inbox.put(raftInput{call: func(node *raft.RawNode) { _ = node.Propose(entry) }})
 	resume()
@@ -221,7 +224,7 @@ func TestLeaderChangeBeforeProposal(t *testing.T) {
 		t.Run(fault, func(t *testing.T) {
 			c := startCallCluster(t)
 			old, others := c.roles()
-			result, resume := c.pauseCall(old, increment(quipu.RequestID{}))
+			result, resume := c.pauseCall(old, increment(store.RequestID{}))
 			if fault == "transfer" {
 				next := others[0]
 				poll.UntilNoError(t, "the transfer", func() error { return next.TransferLeadership(t.Context(), next.cfg.NodeName) })
@@ -229,7 +232,7 @@ func TestLeaderChangeBeforeProposal(t *testing.T) {
 				old.endpoint.setPartitioned(true)
 				resume() // the effects reach at most the old leader's log
 			}
-			added := <-submit(others[0].pool, add("c", 10, quipu.RequestID{}))
+			added := <-submit(others[0].pool, add("c", 10, store.RequestID{}))
 			if fault == "snapshot" {
 				truncatePast(t, others, old)
 			}
@@ -250,7 +253,7 @@ func truncatePast(t *testing.T, nodes []*member, lagging *member) {
 	next := lagging.replica.log.LastIndex() + 1
 	poll.Until(t, "the logs to be truncated", func() bool {
 		for i := range 20 {
-			<-submit(nodes[0].pool, add(fmt.Sprint(strings.Repeat("x", 200), i), 1, quipu.RequestID{}))
+			<-submit(nodes[0].pool, add(fmt.Sprint(strings.Repeat("x", 200), i), 1, store.RequestID{}))
 		}
 		return !slices.ContainsFunc(nodes, func(m *member) bool { return m.replica.firstIndex() <= next+1 })
 	})
@@ -264,10 +267,10 @@ func TestReplyAfterLeaderChange(t *testing.T) {
 			c := startCallCluster(t, stableLeader)
 			old, followers := c.roles()
 			origin, next := followers[0], followers[1]
-			result, resume := c.pauseCall(origin, increment(quipu.RequestID{}))
+			result, resume := c.pauseCall(origin, increment(store.RequestID{}))
 			origin.endpoint.setPartitioned(true)
 			resume()
-			c.expect(submit(next.pool, add("c", 10, quipu.RequestID{})), 11)
+			c.expect(submit(next.pool, add("c", 10, store.RequestID{})), 11)
 			poll.UntilNoError(t, "the transfer", func() error { return old.TransferLeadership(t.Context(), next.cfg.NodeName) })
 			if source == "snapshot" {
 				truncatePast(t, []*member{next, old}, origin)
@@ -286,9 +289,9 @@ func TestReplyAfterLeaderChange(t *testing.T) {
 func TestCallRequestID(t *testing.T) {
 	c := startCallCluster(t, func(cfg *Config) { cfg.FS = crashFS{newCrashDisk(vfs.NewCrashableMem())} })
 	old, others := c.roles()
-	once := increment(quipu.RequestID{Key: "once"})
+	once := increment(store.RequestID{Key: "once"})
 	first := c.expect(submit(old.pool, once), 1)
-	c.expect(submit(old.pool, add("c", 10, quipu.RequestID{})), 11)
+	c.expect(submit(old.pool, add("c", 10, store.RequestID{})), 11)
 	evaluations := c.evaluator.calls.Load()
 	retry := func(nodes []*member) {
 		for _, m := range nodes {
@@ -317,8 +320,8 @@ func TestCallRequestID(t *testing.T) {
 func TestCloseDuringEvaluation(t *testing.T) {
 	c := startCallCluster(t)
 	old, others := c.roles()
-	result, resume := c.pauseCall(others[0], increment(quipu.RequestID{}))
-	held := submit(old.pool, add("other", 1, quipu.RequestID{}))
+	result, resume := c.pauseCall(others[0], increment(store.RequestID{}))
+	held := submit(old.pool, add("other", 1, store.RequestID{}))
 	poll.Until(t, "the add to be proposed", func() bool { return old.Stats().InFlight > 0 })
 	context.AfterFunc(old.pipeline.evaluator.ctx, resume)
 	if err := old.Close(); err != nil {
@@ -344,16 +347,16 @@ func TestEvaluationFailure(t *testing.T) {
 	fatal := make(chan error, 1)
 	cfg.Evaluator, cfg.Fatal = storetest.Evaluator{}, func(err error) { fatal <- err }
 	s := open(t, cfg)
-	ops := []quipu.Op{add("c", 1, quipu.RequestID{})}
+	ops := []store.Op{add("c", 1, store.RequestID{})}
 	for i := range 2000 { // these keep "c" out of the blocks that Open reads
-		ops = append(ops, add(fmt.Sprintf("%c%0100d", "ad"[i%2], i), 1, quipu.RequestID{}))
+		ops = append(ops, add(fmt.Sprintf("%c%0100d", "ad"[i%2], i), 1, store.RequestID{}))
 	}
 	submitBatch(s, ops...)
 	s.Close()
 
 	s = open(t, cfg)
 	broken.Store(true)
-	if b := submitBatch(s, increment(quipu.RequestID{})); b.Code != quipu.CodeUnknown {
+	if b := submitBatch(s, increment(store.RequestID{})); b.Code != quipu.CodeUnknown {
 		t.Fatalf("got %v, want an unknown outcome", b.Code)
 	}
 	if err := <-fatal; !errors.Is(err, errorfs.ErrInjected) || !strings.Contains(err.Error(), "evaluate calls") {
@@ -364,13 +367,13 @@ func TestEvaluationFailure(t *testing.T) {
 	broken.Store(false)
 	s = open(t, cfg)
 	defer s.Close()
-	if b := submitBatch(s, increment(quipu.RequestID{})); b.Code != quipu.CodeOK || !strings.HasPrefix(b.Results[0].Reply, "2 ") {
+	if b := submitBatch(s, increment(store.RequestID{})); b.Code != quipu.CodeOK || !strings.HasPrefix(b.Results[0].Reply, "2 ") {
 		t.Errorf("after a restart: got %v, %+v; want the value 2", b.Code, b.Results)
 	}
 }
 
 // submitBatch submits the operations without a pool, which would load their data first, and waits for the batch.
-func submitBatch(s *Store, ops ...quipu.Op) *store.Batch {
+func submitBatch(s *Store, ops ...store.Op) *store.Batch {
 	b, done := new(store.Batch), make(chan struct{})
 	for i := range ops {
 		b.Add(&ops[i], store.Hash(ops[i].Tenant, ops[i].Name), false /* coalesce */)
@@ -400,7 +403,7 @@ func TestRoundGrowth(t *testing.T) {
 	s.pipeline.proposer.reserveLog = func(bytes int) error { reserved = bytes; return reserve(bytes) }
 	for calls, want := range map[int]int{1: 1, 40: maxRoundGrowth / replyBytes} {
 		before := s.Stats().WrittenBytes
-		b := submitBatch(s, slices.Repeat([]quipu.Op{increment(quipu.RequestID{})}, calls)...)
+		b := submitBatch(s, slices.Repeat([]store.Op{increment(store.RequestID{})}, calls)...)
 		codes := make(map[quipu.Code]int)
 		for _, r := range b.Results {
 			codes[r.Code]++

@@ -4,8 +4,8 @@ import (
 	"errors"
 	"testing"
 
-	"github.com/quipudb/quipu"
 	"github.com/quipudb/quipu/internal/raftstore/wal"
+	"github.com/quipudb/quipu/internal/store"
 	"github.com/quipudb/quipu/internal/testutil/poll"
 )
 
@@ -21,7 +21,7 @@ func TestLagInApplyingLog(t *testing.T) {
 
 	behind.pipeline.applier.paused.Lock()
 	defer behind.pipeline.applier.paused.Unlock()
-	do(t, ahead.pool, add("c", 1, quipu.RequestID{}))
+	do(t, ahead.pool, add("c", 1, store.RequestID{}))
 	poll.Until(t, "only the lagging node to step aside", func() bool {
 		m := ahead.Members()[0]
 		return m.Condition == Degraded && m.Role == "voter" && behind.Ready() != nil && ahead.Ready() == nil && other.Ready() == nil

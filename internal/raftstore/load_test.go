@@ -14,8 +14,9 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/pool"
+	"github.com/quipudb/quipu/internal/store"
 	"github.com/quipudb/quipu/internal/testutil/poll"
 )
 
@@ -30,9 +31,9 @@ func TestLargeLogVolume(t *testing.T) {
 	s := open(t, cfg)
 	p := newPool(t, s)
 	const opsPerBatch, nameBytes = 2000, 100
-	var ops []quipu.Op
+	var ops []store.Op
 	for i := range opsPerBatch {
-		ops = append(ops, add(fmt.Sprintf("%0*d", nameBytes, i), 1, quipu.RequestID{}))
+		ops = append(ops, add(fmt.Sprintf("%0*d", nameBytes, i), 1, store.RequestID{}))
 	}
 	for i := range int64(3 * s.cfg.maxApplyBytes() / (opsPerBatch * nameBytes)) {
 		if r := do(t, p, ops...); r[0].Value != quipu.Int(i+1) {
@@ -61,7 +62,7 @@ func TestConcurrentWriters(t *testing.T) {
 			for range rounds {
 				sub.Ops = sub.Ops[:0]
 				for range opsPerRound {
-					sub.Ops = append(sub.Ops, add(fmt.Sprint("c", rng.IntN(names)), 1, quipu.RequestID{}))
+					sub.Ops = append(sub.Ops, add(fmt.Sprint("c", rng.IntN(names)), 1, store.RequestID{}))
 				}
 				p.Submit(sub)
 				<-done
@@ -77,12 +78,12 @@ func TestConcurrentWriters(t *testing.T) {
 	wg.Wait()
 	total := int64(0)
 	for i := range names {
-		results := make([]quipu.Result, 1)
-		ops := []quipu.Op{{Kind: quipu.KindGet, Tenant: quipu.DefaultTenant, Name: fmt.Sprint("c", i)}}
+		results := make([]store.Result, 1)
+		ops := []store.Op{{Kind: store.KindGet, Tenant: quipu.DefaultTenant, Name: fmt.Sprint("c", i)}}
 		if err := p.Read(context.Background(), ops, results); err != nil {
 			t.Fatal(err)
 		}
-		total += results[0].Value.Whole
+		total += results[0].Value.Floor()
 	}
 	if total != callers*rounds*opsPerRound {
 		t.Fatalf("got total %d, want %d", total, callers*rounds*opsPerRound)
@@ -104,9 +105,9 @@ func TestCheckpointBackpressure(t *testing.T) {
 	var wg sync.WaitGroup
 	for c := range 4 {
 		wg.Go(func() {
-			ops := make([]quipu.Op, 1000) // each batch changes more than CheckpointBytes
+			ops := make([]store.Op, 1000) // each batch changes more than CheckpointBytes
 			for i := range ops {
-				ops[i] = add(fmt.Sprint(c, "/", i), 1, quipu.RequestID{})
+				ops[i] = add(fmt.Sprint(c, "/", i), 1, store.RequestID{})
 			}
 			for round := range int64(20) {
 				for i, r := range do(t, p, ops...) {
@@ -151,7 +152,7 @@ func TestFailedCheckpoint(t *testing.T) {
 			broken.Store(true)
 			adds := 0
 			tryAdd := func() bool {
-				code := do(t, p, add(c.name(adds), 1, quipu.RequestID{}))[0].Code
+				code := do(t, p, add(c.name(adds), 1, store.RequestID{}))[0].Code
 				if code != quipu.CodeOK && code != quipu.CodeBusy {
 					t.Fatalf("add %d: got %v, want OK or busy", adds, code)
 				}

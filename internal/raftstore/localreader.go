@@ -4,7 +4,7 @@ import (
 	"context"
 	"time"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/ledger"
 	"github.com/quipudb/quipu/internal/ledger/pebblekv"
 	"github.com/quipudb/quipu/internal/store"
@@ -67,7 +67,7 @@ func readLocal[T any](r *localReader, read func(*ledger.DiskLedger) (T, error)) 
 }
 
 // TryRead implements store.Reader.
-func (r *localReader) TryRead(ops []quipu.Op, results []quipu.Result) bool {
+func (r *localReader) TryRead(ops []store.Op, results []store.Result) bool {
 	if r.timekeeper.checkDowntime() != nil {
 		return false
 	}
@@ -78,7 +78,7 @@ func (r *localReader) TryRead(ops []quipu.Op, results []quipu.Result) bool {
 }
 
 // Read implements store.Reader.
-func (r *localReader) Read(ctx context.Context, ops []quipu.Op, results []quipu.Result) error {
+func (r *localReader) Read(ctx context.Context, ops []store.Op, results []store.Result) error {
 	_, err := readLocal(r, func(l *ledger.DiskLedger) (struct{}, error) {
 		return struct{}{}, l.Read(ctx, r.clock.timestamp(), ops, results)
 	})

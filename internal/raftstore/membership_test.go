@@ -11,8 +11,9 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/raftstore/datadir"
+	"github.com/quipudb/quipu/internal/store"
 	"github.com/quipudb/quipu/internal/testutil/poll"
 )
 
@@ -30,17 +31,17 @@ func TestPartitionedNode(t *testing.T) {
 	victim := nodes[2]
 	victim.endpoint.setPartitioned(true)
 	poll.Until(t, "the node to lose its leader", func() bool { return victim.leader.id.Load() == 0 })
-	if r := do(t, victim.pool, add("c", 1, quipu.RequestID{})); r[0].Code != quipu.CodeNoMajority {
+	if r := do(t, victim.pool, add("c", 1, store.RequestID{})); r[0].Code != quipu.CodeNoMajority {
 		t.Errorf("add: got %v, want %v", r[0].Code, quipu.CodeNoMajority)
 	}
-	results := make([]quipu.Result, 1)
-	read := []quipu.Op{{Kind: quipu.KindGet, Tenant: quipu.DefaultTenant, Name: "c"}}
+	results := make([]store.Result, 1)
+	read := []store.Op{{Kind: store.KindGet, Tenant: quipu.DefaultTenant, Name: "c"}}
 	if err := victim.pool.Read(t.Context(), read, results); !errors.Is(err, quipu.ErrNoMajority) {
 		t.Errorf("read: got %v, want ErrNoMajority", err)
 	}
 	victim.endpoint.setPartitioned(false)
 	poll.Until(t, "the node to be ready", func() bool { return victim.Ready() == nil })
-	if r := do(t, victim.pool, add("c", 1, quipu.RequestID{})); r[0].Value != quipu.Int(1) {
+	if r := do(t, victim.pool, add("c", 1, store.RequestID{})); r[0].Value != quipu.Int(1) {
 		t.Errorf("add after reconnecting: got %+v, want value 1", r[0])
 	}
 }
@@ -72,7 +73,7 @@ func TestAllAddressesChange(t *testing.T) {
 	t.Parallel()
 	net := newNetwork()
 	nodes := startCluster(t, net, 3)
-	do(t, nodes[0].pool, add("c", 1, quipu.RequestID{}))
+	do(t, nodes[0].pool, add("c", 1, store.RequestID{}))
 	for _, m := range nodes {
 		m.stop()
 	}
@@ -88,7 +89,7 @@ func TestAllAddressesChange(t *testing.T) {
 	poll.Until(t, "all nodes to be ready", func() bool {
 		return nodes[0].Ready() == nil && nodes[1].Ready() == nil && nodes[2].Ready() == nil
 	})
-	if r := do(t, nodes[2].pool, add("c", 1, quipu.RequestID{})); r[0].Value != quipu.Int(2) {
+	if r := do(t, nodes[2].pool, add("c", 1, store.RequestID{})); r[0].Value != quipu.Int(2) {
 		t.Errorf("add: got %+v, want value 2", r[0])
 	}
 	for _, m := range nodes {
@@ -113,10 +114,10 @@ func TestRollback(t *testing.T) {
 	cfg.Fatal = func(err error) { failed <- err }
 	m := net.start(t, cfg, "n1")
 	poll.Until(t, "three voters", func() bool { return len(nodes[0].replica.raftStatus().Config.Voters[0]) == 3 && m.Ready() == nil })
-	do(t, m.pool, add("c", 1, quipu.RequestID{}))
+	do(t, m.pool, add("c", 1, store.RequestID{}))
 	old := m.cfg.FS.(crashFS).Crash()
 	for range 5 {
-		do(t, m.pool, add("c", 1, quipu.RequestID{}))
+		do(t, m.pool, add("c", 1, store.RequestID{}))
 	}
 	m.crash(t)
 	m.cfg.FS = crashFS{old.(*crashDisk)}
@@ -134,7 +135,7 @@ func TestLateSurvivor(t *testing.T) {
 	restored, survivor := nodes[:2], nodes[2]
 	old := []vfs.FS{nodes[0].cfg.FS.(crashFS).Crash(), nodes[1].cfg.FS.(crashFS).Crash()}
 	for range 20 { // a crash can lose the commit index of the last entries
-		do(t, survivor.pool, add("c", 1, quipu.RequestID{}))
+		do(t, survivor.pool, add("c", 1, store.RequestID{}))
 	}
 	for _, m := range nodes {
 		m.crash(t)
@@ -148,7 +149,7 @@ func TestLateSurvivor(t *testing.T) {
 	lost := survivor.reads.lastApplied()
 	poll.Until(t, "the logs to be truncated", func() bool {
 		if nodes[0].Ready() == nil {
-			do(t, nodes[0].pool, add("other", 1, quipu.RequestID{}))
+			do(t, nodes[0].pool, add("other", 1, store.RequestID{}))
 		}
 		return min(nodes[0].firstLogIndex(), nodes[1].firstLogIndex()) > lost+10
 	})
@@ -196,7 +197,7 @@ func TestSoleVoterRolledBack(t *testing.T) {
 	first.restart(t)
 	defer first.stop()
 	poll.Until(t, "only the restored node to fail", func() bool {
-		return do(t, last.pool, add("c", 1, quipu.RequestID{}))[0].Code == quipu.CodeOK && first.Err() != nil
+		return do(t, last.pool, add("c", 1, store.RequestID{}))[0].Code == quipu.CodeOK && first.Err() != nil
 	})
 }
 
@@ -340,7 +341,7 @@ func TestSnapshotResetsLeader(t *testing.T) {
 	follower.endpoint.setPartitioned(true)
 	poll.Until(t, "the majority to have a leader", func() bool { return leaderIndex(nodes[:2]) >= 0 })
 	poll.Until(t, "the node to lose its leader", func() bool { return follower.leader.id.Load() == 0 })
-	do(t, source.pool, add("c", 1, quipu.RequestID{}))
+	do(t, source.pool, add("c", 1, store.RequestID{}))
 	if err := source.checkpoints.checkpoint(); err != nil {
 		t.Fatal(err)
 	}
@@ -377,23 +378,23 @@ func TestSoleVoterReadsLearnerWrites(t *testing.T) {
 			m.stop()
 		}
 	}()
-	do(t, voter.pool, add("c", 1, quipu.RequestID{}))
-	get := []quipu.Op{{Kind: quipu.KindGet, Tenant: quipu.DefaultTenant, Name: "c"}}
+	do(t, voter.pool, add("c", 1, store.RequestID{}))
+	get := []store.Op{{Kind: store.KindGet, Tenant: quipu.DefaultTenant, Name: "c"}}
 	poll.Until(t, "an idle applier", voter.pipeline.applier.queue.claimIfIdle) // the claim blocks further applies
-	if r := do(t, learner.pool, add("c", 1, quipu.RequestID{})); r[0].Value != quipu.Int(2) {
+	if r := do(t, learner.pool, add("c", 1, store.RequestID{})); r[0].Value != quipu.Int(2) {
 		t.Errorf("add: got %+v, want value 2", r[0])
 	}
-	results := make([]quipu.Result, 1)
+	results := make([]store.Result, 1)
 	if voter.TryRead(get, results) && results[0].Value != quipu.Int(2) {
-		t.Errorf("TryRead: got %d, want 2", results[0].Value.Whole)
+		t.Errorf("TryRead: got %d, want 2", results[0].Value.Floor())
 	}
 	read := make(chan int64, 1)
 	voter.WhenCurrent(time.Minute, func(err error) {
-		results := make([]quipu.Result, 1)
+		results := make([]store.Result, 1)
 		if err != nil || !voter.local.TryRead(get, results) {
 			t.Errorf("read after WhenCurrent failed: %v", err)
 		}
-		read <- results[0].Value.Whole
+		read <- results[0].Value.Floor()
 	})
 	voter.pipeline.applier.queue.release()
 	voter.pipeline.wake()

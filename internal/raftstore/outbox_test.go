@@ -7,7 +7,6 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
-	"github.com/quipudb/quipu"
 	"github.com/quipudb/quipu/internal/ledger"
 	"github.com/quipudb/quipu/internal/store"
 )
@@ -75,7 +74,7 @@ func TestResendDuringEncoding(t *testing.T) {
 	defer s.Close()
 	p := newPool(t, s)
 	defer p.Close()
-	do(t, p, add("first", 1, quipu.RequestID{})) // leaves stale bytes in the reused buffer
+	do(t, p, add("first", 1, store.RequestID{})) // leaves stale bytes in the reused buffer
 	want, sent := s.pipeline.proposer.outbox.lastSeq+1, 0
 	resend := func() {
 		for _, entry := range s.pipeline.proposer.outbox.takeResends(time.Now().Add(time.Hour)) {
@@ -86,7 +85,7 @@ func TestResendDuringEncoding(t *testing.T) {
 		}
 	}
 	hook.Store(&resend)
-	do(t, p, add("second", 1, quipu.RequestID{}))
+	do(t, p, add("second", 1, store.RequestID{}))
 	hook.Store(nil)
 	if sent == 0 {
 		t.Error("test setup: nothing was resent")

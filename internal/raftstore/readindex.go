@@ -10,7 +10,7 @@ import (
 
 	"go.etcd.io/raft/v3"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 )
 
 // readIndex makes reads linearizable with Raft's read index protocol (Ongaro's thesis, section 6.4). A

@@ -13,9 +13,10 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/raftstore/datadir"
 	"github.com/quipudb/quipu/internal/raftstore/wal"
+	"github.com/quipudb/quipu/internal/store"
 	"github.com/quipudb/quipu/internal/testutil/mutant"
 	"github.com/quipudb/quipu/internal/testutil/poll"
 )
@@ -30,7 +31,7 @@ func saveColdData(t *testing.T, s *Store) {
 	t.Helper()
 	p := newPool(t, s)
 	defer p.Close()
-	mustDo(t, p, secretOps(quipu.KindAdd, nil)...)
+	mustDo(t, p, secretOps(store.KindAdd, nil)...)
 	if err := errors.Join(s.reads.wait(t.Context()), s.checkpoints.checkpoint()); err != nil {
 		t.Fatal(err)
 	}
@@ -114,7 +115,7 @@ func TestRepairNeedsHealthyMajority(t *testing.T) {
 		t.Fatalf("repair without a majority: got %+v, want it to be pending", r)
 	}
 	corrupt.repair.report(&wal.CorruptionError{File: "segment"})
-	mustDo(t, healthy.pool, add("c", 1, quipu.RequestID{}))
+	mustDo(t, healthy.pool, add("c", 1, store.RequestID{}))
 
 	down.endpoint.setPartitioned(false)
 	poll.Until(t, "the repair to be granted", func() bool { return errors.Is(corrupt.Err(), ErrRepairable) })
@@ -156,7 +157,7 @@ func TestDivergenceIsNotRepaired(t *testing.T) {
 	diverged := nodes[2]
 	net.dropStatus.Store(true)
 	poll.Until(t, "the node to stop", func() bool {
-		mustDo(t, nodes[0].pool, add("c", 1, quipu.RequestID{}))
+		mustDo(t, nodes[0].pool, add("c", 1, store.RequestID{}))
 		index := diverged.Stats().Ledger.AppliedIndex
 		report, _ := json.Marshal(statusReport{WallClock: time.Now().UnixMilli(), ChecksumIndex: index, Checksum: 42})
 		diverged.admission.status.checksumIndex.Store(index)

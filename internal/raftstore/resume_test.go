@@ -11,8 +11,8 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
 
-	"github.com/quipudb/quipu"
 	"github.com/quipudb/quipu/internal/raftstore/wal"
+	"github.com/quipudb/quipu/internal/store"
 	"github.com/quipudb/quipu/internal/testutil/poll"
 )
 
@@ -51,7 +51,7 @@ func TestReadErrorsDuringOpen(t *testing.T) {
 			defer s.Close()
 			p := newPool(t, s)
 			defer p.Close()
-			return do(t, p, add("c", 1, quipu.RequestID{}))[0].Value.Whole
+			return do(t, p, add("c", 1, store.RequestID{}))[0].Value.Floor()
 		}
 		left.Store(unlimited)
 		increment()

@@ -7,16 +7,17 @@ import (
 	"testing"
 	"time"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/pool"
+	"github.com/quipudb/quipu/internal/store"
 	"github.com/quipudb/quipu/internal/testutil/poll"
 )
 
 // readCounter reads the counter "c" with the given function.
-func readCounter(ctx context.Context, read func(context.Context, []quipu.Op, []quipu.Result) error) (int64, error) {
-	r := make([]quipu.Result, 1)
-	err := read(ctx, []quipu.Op{{Kind: quipu.KindGet, Tenant: quipu.DefaultTenant, Name: "c"}}, r)
-	return r[0].Value.Whole, err
+func readCounter(ctx context.Context, read func(context.Context, []store.Op, []store.Result) error) (int64, error) {
+	r := make([]store.Result, 1)
+	err := read(ctx, []store.Op{{Kind: store.KindGet, Tenant: quipu.DefaultTenant, Name: "c"}}, r)
+	return r[0].Value.Floor(), err
 }
 
 // setPartitionedAndDrain disconnects or reconnects the member, and waits until its queued messages
@@ -55,7 +56,7 @@ func TestStaleReads(t *testing.T) {
 			victimIndex = (victimIndex + 1) % 3
 		}
 		victim, other := nodes[victimIndex], nodes[(victimIndex+1)%3]
-		value = do(t, victim.pool, add("c", 1, quipu.RequestID{}))[0].Value.Whole
+		value = do(t, victim.pool, add("c", 1, store.RequestID{}))[0].Value.Floor()
 		if v, _ := staleRead(victim); v != value {
 			t.Fatalf("stale read after a local add: got %d, want %d", v, value)
 		}
@@ -63,7 +64,7 @@ func TestStaleReads(t *testing.T) {
 
 		victim.setPartitionedAndDrain(true)
 		added := time.Now()
-		value = do(t, other.pool, add("c", 1, quipu.RequestID{}))[0].Value.Whole
+		value = do(t, other.pool, add("c", 1, store.RequestID{}))[0].Value.Floor()
 		ctx, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
 		_, err := readCounter(ctx, victim.pool.Read)
 		cancel()
@@ -108,13 +109,13 @@ func TestPartitionRejectsQueuedWrites(t *testing.T) {
 	var leader int
 	poll.Until(t, "a leader", func() bool { leader = leaderIndex(nodes); return leader >= 0 })
 	m := nodes[leader]
-	do(t, m.pool, add("c", 1, quipu.RequestID{})) // switches to one batch in flight at a time
+	do(t, m.pool, add("c", 1, store.RequestID{})) // switches to one batch in flight at a time
 	poll.Until(t, "the batch to leave the pool", func() bool { return m.pool.Stats().InFlight == 0 })
 	m.setPartitionedAndDrain(true)
 	codes := make(chan quipu.Code, 4)
 	submit := func() {
 		m.pool.Submit(&pool.Submission{
-			Ops:  []quipu.Op{add("c", 1, quipu.RequestID{})},
+			Ops:  []store.Op{add("c", 1, store.RequestID{})},
 			Done: func(s *pool.Submission) { codes <- s.Results[0].Code },
 		})
 	}

@@ -4,7 +4,7 @@ import (
 	"context"
 	"time"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/ledger"
 	"github.com/quipudb/quipu/internal/store"
 )
@@ -95,14 +95,14 @@ func (s *Store) WhenCurrent(timeout time.Duration, done func(error)) {
 }
 
 // Resident implements store.Store.
-func (s *Store) Resident(ops []quipu.Op, hashes []uint64, hints []uint32) bool {
+func (s *Store) Resident(ops []store.Op, hashes []uint64, hints []uint32) bool {
 	s.replica.mu.RLock()
 	defer s.replica.mu.RUnlock()
 	return s.gate.Allows(ops) && s.replica.ledger.Resident(ops, hashes, hints)
 }
 
 // Load implements store.Store.
-func (s *Store) Load(ctx context.Context, ops []quipu.Op) error {
+func (s *Store) Load(ctx context.Context, ops []store.Op) error {
 	s.replica.mu.RLock()
 	defer s.replica.mu.RUnlock()
 	if err := s.gate.Check(ops, s.replica.ledger.Version); err != nil {
@@ -113,12 +113,12 @@ func (s *Store) Load(ctx context.Context, ops []quipu.Op) error {
 
 // TryRead implements store.Reader. It always returns false if the node has peers, because reads must
 // then wait for a read index.
-func (s *Store) TryRead(ops []quipu.Op, results []quipu.Result) bool {
+func (s *Store) TryRead(ops []store.Op, results []store.Result) bool {
 	return s.membership.soleMember.Load() && s.local.TryRead(ops, results)
 }
 
 // Read implements store.Reader.
-func (s *Store) Read(ctx context.Context, ops []quipu.Op, results []quipu.Result) error {
+func (s *Store) Read(ctx context.Context, ops []store.Op, results []store.Result) error {
 	if err := s.reads.wait(ctx); err != nil {
 		return err
 	}

@@ -10,7 +10,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"go.uber.org/goleak"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/ledger"
 	"github.com/quipudb/quipu/internal/pool"
 	"github.com/quipudb/quipu/internal/raftstore/wal"
@@ -45,17 +45,17 @@ func newPool(t testing.TB, s *Store) *pool.Pool {
 	return p
 }
 
-func add(name string, delta int64, id quipu.RequestID) quipu.Op {
-	op := quipu.Op{Kind: quipu.KindAdd, Tenant: quipu.DefaultTenant, Name: name, Value: quipu.Int(delta)}
+func add(name string, delta int64, id store.RequestID) store.Op {
+	op := store.Op{Kind: store.KindAdd, Tenant: quipu.DefaultTenant, Name: name, Value: quipu.Int(delta)}
 	if !id.IsZero() {
-		op.Options = &quipu.Options{ID: id}
+		op.Options = &store.Options{ID: id}
 	}
 	return op
 }
 
-func do(t testing.TB, p *pool.Pool, ops ...quipu.Op) []quipu.Result {
+func do(t testing.TB, p *pool.Pool, ops ...store.Op) []store.Result {
 	t.Helper()
-	results := make([]quipu.Result, len(ops))
+	results := make([]store.Result, len(ops))
 	p.Do(context.Background(), ops, nil, results)
 	return results
 }
@@ -64,7 +64,7 @@ func do(t testing.TB, p *pool.Pool, ops ...quipu.Op) []quipu.Result {
 // new incarnation.
 func TestReopen(t *testing.T) {
 	fs := vfs.NewMem()
-	ids := quipu.NewIDSource(nil)
+	ids := store.NewIDSource(nil)
 	id := ids.Next()
 	var previousIndex uint64
 	for run := range int64(5) {
@@ -77,7 +77,7 @@ func TestReopen(t *testing.T) {
 		previousIndex = beginIndex
 		p := newPool(t, s)
 		for i := range int64(200) {
-			if r := do(t, p, add("c", 1, quipu.RequestID{})); r[0].Value != quipu.Int(run*200+i+1) {
+			if r := do(t, p, add("c", 1, store.RequestID{})); r[0].Value != quipu.Int(run*200+i+1) {
 				t.Fatalf("run %d: got %+v, want value %d", run, r[0], run*200+i+1)
 			}
 		}
@@ -100,12 +100,12 @@ func TestMalformedEntry(t *testing.T) {
 	s.pipeline.stepper.inbox.put(raftInput{propose: append(ledger.AppendEntry(nil, &ledger.Entry{Type: ledger.EntryTime}), "excess"...)})
 	s.pipeline.drive()
 	p := newPool(t, s)
-	do(t, p, add("c", 1, quipu.RequestID{}))
+	do(t, p, add("c", 1, store.RequestID{}))
 	p.Close()
 	KillForTest(s)
 	s = open(t, testConfig(fs))
 	p = newPool(t, s)
-	if r := do(t, p, add("c", 1, quipu.RequestID{})); r[0].Value != quipu.Int(2) {
+	if r := do(t, p, add("c", 1, store.RequestID{})); r[0].Value != quipu.Int(2) {
 		t.Errorf("add after restart: got %+v, want value 2", r[0])
 	}
 	p.Close()
@@ -118,7 +118,7 @@ func TestLogTruncation(t *testing.T) {
 	s := open(t, testConfig(fs))
 	p := newPool(t, s)
 	for i := range 600 {
-		do(t, p, add(fmt.Sprint("c", i%100), 1, quipu.RequestID{}))
+		do(t, p, add(fmt.Sprint("c", i%100), 1, store.RequestID{}))
 	}
 	p.Close()
 	if err := s.Close(); err != nil {
@@ -149,22 +149,22 @@ func TestFailedWrite(t *testing.T) {
 	cfg.Fatal = func(err error) { fatal <- err }
 	s := open(t, cfg)
 	p := newPool(t, s)
-	do(t, p, add("c", 1, quipu.RequestID{}))
+	do(t, p, add("c", 1, store.RequestID{}))
 	broken.Store(true)
-	if r := do(t, p, add("c", 1, quipu.RequestID{})); r[0].Code != quipu.CodeUnknown {
+	if r := do(t, p, add("c", 1, store.RequestID{})); r[0].Code != quipu.CodeUnknown {
 		t.Fatalf("failed add: got %v, want %v", r[0].Code, quipu.CodeUnknown)
 	}
 	if err := <-fatal; err == nil {
 		t.Fatal("Fatal was called with a nil error")
 	}
-	if r := do(t, p, add("c", 1, quipu.RequestID{})); r[0].Code != quipu.CodeNotReady {
+	if r := do(t, p, add("c", 1, store.RequestID{})); r[0].Code != quipu.CodeNotReady {
 		t.Fatalf("add after the failure: got %v, want %v", r[0].Code, quipu.CodeNotReady)
 	}
 	p.Close()
 	s.Close()
 	s = open(t, testConfig(mem))
 	p = newPool(t, s)
-	if r := do(t, p, add("c", 1, quipu.RequestID{})); r[0].Value != quipu.Int(2) {
+	if r := do(t, p, add("c", 1, store.RequestID{})); r[0].Value != quipu.Int(2) {
 		t.Fatalf("add after restart: got %+v, want value 2", r[0])
 	}
 	p.Close()
@@ -203,18 +203,18 @@ func TestDiskFull(t *testing.T) {
 	mem.TestingSetDiskUsage(vfs.DiskUsage{AvailBytes: 100 << 20, TotalBytes: 200 << 20})
 	s := open(t, cfg)
 	p := newPool(t, s)
-	do(t, p, add("c", 1, quipu.RequestID{}))
+	do(t, p, add("c", 1, store.RequestID{}))
 	notified := make(chan struct{}, 1)
 	s.OnCapacity(func() { notified <- struct{}{} })
 	mem.TestingSetDiskUsage(vfs.DiskUsage{AvailBytes: 1000, TotalBytes: 200 << 20})
 	s.checkpoints.checkFreeSpace()
 	<-notified // this lets the pool reject its queued writes
-	if r := do(t, p, add("c", 1, quipu.RequestID{})); r[0].Code != quipu.CodeDiskFull {
+	if r := do(t, p, add("c", 1, store.RequestID{})); r[0].Code != quipu.CodeDiskFull {
 		t.Fatalf("add on a full disk: got %v, want %v", r[0].Code, quipu.CodeDiskFull)
 	}
 	mem.TestingSetDiskUsage(vfs.DiskUsage{AvailBytes: 100 << 20, TotalBytes: 200 << 20})
 	s.checkpoints.checkFreeSpace()
-	if r := do(t, p, add("c", 1, quipu.RequestID{})); r[0].Value != quipu.Int(2) {
+	if r := do(t, p, add("c", 1, store.RequestID{})); r[0].Value != quipu.Int(2) {
 		t.Fatalf("add after freeing space: got %+v, want value 2", r[0])
 	}
 	p.Close()
@@ -237,8 +237,8 @@ func waitForSweep(t *testing.T, p *pool.Pool, maxNames int64) {
 func TestExpiryWithoutWrites(t *testing.T) {
 	s := open(t, testConfig(vfs.NewMem()))
 	p := newPool(t, s)
-	op := add("c", 1, quipu.RequestID{})
-	op.Options = &quipu.Options{Expiry: quipu.Expiry{Mode: quipu.ExpirySet, Ms: 30}}
+	op := add("c", 1, store.RequestID{})
+	op.Options = &store.Options{Expiry: store.Expiry{Mode: store.ExpirySet, Ms: 30}}
 	do(t, p, op)
 	waitForSweep(t, p, 0)
 	p.Close()
@@ -255,8 +255,8 @@ func TestReopenWithExpired(t *testing.T) {
 		cfg.Now = func() time.Time { return now }
 		s := open(t, cfg)
 		p := newPool(t, s)
-		op := add(fmt.Sprint("c", run), 1, quipu.RequestID{})
-		op.Options = &quipu.Options{Expiry: quipu.Expiry{Mode: quipu.ExpirySet, Ms: 1000}}
+		op := add(fmt.Sprint("c", run), 1, store.RequestID{})
+		op.Options = &store.Options{Expiry: store.Expiry{Mode: store.ExpirySet, Ms: 1000}}
 		if r := do(t, p, op); r[0].Code != quipu.CodeOK {
 			t.Fatalf("run %d: got %+v, want OK", run, r[0])
 		}
@@ -273,7 +273,7 @@ func TestList(t *testing.T) {
 	s := open(t, testConfig(vfs.NewMem()))
 	p := newPool(t, s)
 	for i := range 50 {
-		do(t, p, add(fmt.Sprintf("c%02d", i), int64(i), quipu.RequestID{}))
+		do(t, p, add(fmt.Sprintf("c%02d", i), int64(i), store.RequestID{}))
 	}
 	page, err := p.List(context.Background(), store.ListRequest{Tenant: quipu.DefaultTenant, Limit: 20, After: "c09"})
 	if err != nil || len(page.Entries) != 20 || page.Entries[0].Name != "c10" || page.Entries[0].Value != quipu.Int(10) || !page.More {

@@ -6,7 +6,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/background"
 	"github.com/quipudb/quipu/internal/ledger"
 	"github.com/quipudb/quipu/internal/store"
@@ -90,7 +90,7 @@ func (s *sweeper) logTime() int64 { return s.clock.timestamp() - s.replica.ledge
 // loadExpired returns operations that remove expired names, and loads those names into memory. It
 // returns nil if writes are being rejected or paused, or after a read error, which it logs. The caller
 // holds replica.mu.
-func (s *sweeper) loadExpired() []quipu.Op {
+func (s *sweeper) loadExpired() []store.Op {
 	now := s.logTime()
 	if expiry, ok := s.replica.ledger.NextExpiry(); !ok || expiry > now {
 		return nil
@@ -110,7 +110,7 @@ func (s *sweeper) loadExpired() []quipu.Op {
 	return ops
 }
 
-func (s *sweeper) sweep(ops []quipu.Op) {
+func (s *sweeper) sweep(ops []store.Op) {
 	s.inFlight.Store(true)
 	s.submit(ledger.SweepBatch(ops), func(b *store.Batch) {
 		if b.Code != quipu.CodeOK {

@@ -7,8 +7,9 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/background"
+	"github.com/quipudb/quipu/internal/store"
 	"github.com/quipudb/quipu/internal/testutil/poll"
 )
 
@@ -45,12 +46,12 @@ func TestRejectedSweepBacksOff(t *testing.T) {
 	defer s.Close()
 	p := newPool(t, s)
 	defer p.Close()
-	expires := add("expires", 1, quipu.RequestID{})
-	expires.Options = &quipu.Options{Expiry: quipu.Expiry{Mode: quipu.ExpirySet, Ms: time.Minute.Milliseconds()}}
+	expires := add("expires", 1, store.RequestID{})
+	expires.Options = &store.Options{Expiry: store.Expiry{Mode: store.ExpirySet, Ms: time.Minute.Milliseconds()}}
 	do(t, p, expires)
 	free.Store(uint64(cfg.MinFreeSpaceBytes)) // enough to admit writes, but not for another segment
 	// Fill the active segment.
-	for do(t, p, add("c", 1, quipu.RequestID{}))[0].Code == quipu.CodeOK {
+	for do(t, p, add("c", 1, store.RequestID{}))[0].Code == quipu.CodeOK {
 	}
 	elapsed.Store(int64(time.Hour))
 

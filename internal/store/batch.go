@@ -3,8 +3,7 @@ package store
 import (
 	"unsafe"
 
-	"github.com/quipudb/quipu"
-	"github.com/quipudb/quipu/internal/payload"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/reuse"
 )
 
@@ -36,15 +35,15 @@ type Batch struct {
 
 	arena     []byte // backing memory for the records' strings
 	coalescer coalesceTable
-	options   []quipu.Options // backing memory for the records' options
-	tenants   []string        // interned
+	options   []Options // backing memory for the records' options
+	tenants   []string  // interned
 }
 
 // Record is either a single operation or several coalesced plain adds to one counter. The deltas of a
 // coalesced record are run-length encoded: the first run is (Op.Value, Times), and ExtraRuns holds the
 // rest. Each operation consumes one revision, even if it was coalesced.
 type Record struct {
-	Op   quipu.Op
+	Op   Op
 	Hash uint64 // Hash(Op.Tenant, Op.Name)
 	// Times is the length of the first run. It is 1 unless the record is coalesced.
 	Times uint32
@@ -79,14 +78,14 @@ type Group struct {
 // Watch is a precondition for a whole group. It can refer to a name that the group does not use.
 type Watch struct {
 	Tenant, Name string
-	If           quipu.Precondition
+	If           Precondition
 }
 
 // RecordResult is the result of a record. For a coalesced record, Old and Value are the values before
 // the first add and after the last add, and Revision is the revision of the first add. A Code other
 // than CodeOK applies to all of the adds.
 type RecordResult struct {
-	quipu.Result
+	Result
 	// Overflows lists the adds of a coalesced record that were rejected with CodeOverflow, or is nil.
 	// It is a pointer to keep a RecordResult small.
 	Overflows *Overflows
@@ -135,19 +134,19 @@ const (
 // If coalesce is true and op is a plain add, Add merges it into the counter's previous record,
 // provided that no operation in between uses the counter. coalesce must be false for operations in a
 // group.
-func (b *Batch) Add(op *quipu.Op, hash uint64, coalesce bool) OpRef {
+func (b *Batch) Add(op *Op, hash uint64, coalesce bool) OpRef {
 	b.Ops++
 	plain := IsPlainAdd(op)
 	if plain && coalesce {
 		if index, ok := b.coalescer.find(b, hash, op); ok {
-			return b.coalesceInto(index, op.Value.Whole)
+			return b.coalesceInto(index, op.Value.Floor())
 		}
 	}
 	index := uint32(len(b.Records))
 	b.Records = append(b.Records, Record{Hash: hash, Times: 1, Ops: 1})
 	r := &b.Records[index]
 	r.Op.Kind, r.Op.IntegerOnly, r.Op.Value = op.Kind, op.IntegerOnly, op.Value
-	r.sum = op.Value.Whole
+	r.sum = op.Value.Floor()
 	r.Op.Tenant = b.internTenant(op.Tenant)
 	r.Op.Name = b.copyString(op.Name)
 	if op.Member != "" {
@@ -161,17 +160,17 @@ func (b *Batch) Add(op *quipu.Op, hash uint64, coalesce bool) OpRef {
 	switch {
 	case plain && coalesce:
 		b.coalescer.put(b, hash, index)
-	case !op.Kind.Accepts(quipu.ArgName) || op.Kind == quipu.KindRename:
+	case !op.Kind.Accepts(ArgName) || op.Kind == KindRename:
 		b.coalescer.sealAll(len(b.Records)) // the operation may affect any name
 	case b.MaxNames != nil && mayRemoveName(op) && b.MaxNames(op.Tenant) > 0:
 		b.coalescer.sealAll(len(b.Records)) // a later add may succeed although an earlier one was rejected
 	default:
 		b.coalescer.seal(b, hash, op.Tenant, op.Name)
 	}
-	return OpRef{record: index, prefixSum: op.Value.Whole}
+	return OpRef{record: index, prefixSum: op.Value.Floor()}
 }
 
-func (b *Batch) countCall(op *quipu.Op) {
+func (b *Batch) countCall(op *Op) {
 	if op.Kind == KindCall {
 		b.Calls++
 	}
@@ -179,9 +178,9 @@ func (b *Batch) countCall(op *quipu.Op) {
 
 // mayRemoveName reports whether op can lower the number of names in its tenant. Any write that does not
 // create its name removes the name if it has expired, and an expiry in the past removes a name at once.
-func mayRemoveName(op *quipu.Op) bool {
+func mayRemoveName(op *Op) bool {
 	if op.Kind.CreatesName() {
-		return op.Options != nil && op.Options.Expiry.Mode == quipu.ExpirySet && (op.Options.Expiry.Absolute || op.Options.Expiry.Ms <= 0)
+		return op.Options != nil && op.Options.Expiry.Mode == ExpirySet && (op.Options.Expiry.Absolute || op.Options.Expiry.Ms <= 0)
 	}
 	return !op.Kind.IsRead()
 }
@@ -192,13 +191,13 @@ func (b *Batch) SetHint(ref OpRef, hint uint32) { b.Records[ref.record].Hint = h
 // AddRecord appends a record decoded from the log. runs becomes the record's ExtraRuns. Only the
 // options are copied, so the operation's strings must remain valid until Reset. Add must not be called
 // on a batch built with AddRecord.
-func (b *Batch) AddRecord(op *quipu.Op, hash uint64, times uint32, runs []Run) {
+func (b *Batch) AddRecord(op *Op, hash uint64, times uint32, runs []Run) {
 	b.Records = append(b.Records, Record{Op: *op, Hash: hash, Times: times, Ops: times, ExtraRuns: runs})
 	r := &b.Records[len(b.Records)-1]
 	if op.Options != nil {
 		r.Op.Options = b.copyOptions(op.Options)
 	}
-	r.sum = op.Value.Whole * int64(times)
+	r.sum = op.Value.Floor() * int64(times)
 	for _, run := range runs {
 		r.Ops += run.Times
 		r.sum += run.Delta * int64(run.Times)
@@ -215,7 +214,7 @@ func (b *Batch) coalesceInto(index uint32, delta int64) OpRef {
 	r.sum += delta
 	ref.prefixSum = r.sum
 	switch n := len(r.ExtraRuns); {
-	case n == 0 && r.Op.Value.Whole == delta:
+	case n == 0 && r.Op.Value.Floor() == delta:
 		r.Times++
 	case n > 0 && r.ExtraRuns[n-1].Delta == delta:
 		r.ExtraRuns[n-1].Times++
@@ -228,9 +227,9 @@ func (b *Batch) coalesceInto(index uint32, delta int64) OpRef {
 
 // Result returns the result of one operation after the store has completed the batch. value must be
 // the whole part of the operation's Op.Value.
-func (b *Batch) Result(ref OpRef, value int64) quipu.Result {
+func (b *Batch) Result(ref OpRef, value int64) Result {
 	if b.Code != quipu.CodeOK {
-		return quipu.Result{Code: b.Code}
+		return Result{Code: b.Code}
 	}
 	r := &b.Records[ref.record]
 	rr := &b.Results[ref.record]
@@ -239,16 +238,16 @@ func (b *Batch) Result(ref OpRef, value int64) quipu.Result {
 	}
 	res := rr.Result
 	res.Revision += uint64(ref.position)
-	res.Value.Whole = rr.Old.Whole + ref.prefixSum // the deltas are integers, so the fractions stay
-	res.Old.Whole = res.Value.Whole - value
+	res.Value = quipu.NewDecimal(rr.Old.Floor()+ref.prefixSum, res.Value.Fraction()) // the deltas are integers, so the fractions stay
+	res.Old = quipu.NewDecimal(res.Value.Floor()-value, res.Old.Fraction())
 	res.Existed = rr.Existed || ref.position > 0
 	if rr.Overflows != nil {
 		// Subtract the rejected adds. Existed needs no correction, because the add that creates a
 		// counter cannot overflow.
 		rejected, streakStart, rejectedSum := rr.Overflows.lookup(ref.position)
-		res.Value.Whole -= rejectedSum
+		res.Value = quipu.NewDecimal(res.Value.Floor()-rejectedSum, res.Value.Fraction())
 		if !rejected {
-			res.Old.Whole = res.Value.Whole - value
+			res.Old = quipu.NewDecimal(res.Value.Floor()-value, res.Old.Fraction())
 			return res
 		}
 		res.Code = quipu.CodeOverflow
@@ -296,15 +295,15 @@ func (b *Batch) internTenant(s string) string {
 // internedTenants is the number of recent tenants that internTenant searches.
 const internedTenants = 4
 
-func (b *Batch) copyOptions(o *quipu.Options) *quipu.Options {
+func (b *Batch) copyOptions(o *Options) *Options {
 	if len(b.options) == cap(b.options) {
 		// Start a new chunk, because existing records point into the old chunk.
-		b.options = make([]quipu.Options, 0, min(max(8, 2*cap(b.options)), 1024))
+		b.options = make([]Options, 0, min(max(8, 2*cap(b.options)), 1024))
 	}
 	b.options = append(b.options, *o)
 	c := &b.options[len(b.options)-1]
 	c.ID.Key, c.NewName = b.copyString(o.ID.Key), b.copyString(o.NewName)
-	payload.Of(c).Encoded = b.copyString(payload.Of(o).Encoded)
+	c.Payload = b.copyString(o.Payload)
 	if o.Lower != nil {
 		c.Lower = new(*o.Lower)
 	}
@@ -335,18 +334,18 @@ const renameCost = 1 << 10
 // MaxEncodedOpSize returns an upper bound on the number of bytes that op adds to a log entry. For a call, it includes
 // space for typical effects, so that the evaluation rarely makes a batch grow. Each name that a call declares counts as a
 // record, because loading it costs as much. For a rename, the bound includes renameCost.
-func MaxEncodedOpSize(op *quipu.Op) int {
+func MaxEncodedOpSize(op *Op) int {
 	n := recordOverhead + len(op.Tenant) + len(op.Name)
 	switch op.Kind {
 	case KindCall:
 		n += 2*n + optionsOverhead // two writes, one of them with options
 		n += recordOverhead * max(countNames(Payload(op))-1, 0)
-	case quipu.KindRename:
+	case KindRename:
 		n += renameCost
 	}
 	n += len(op.Member)
 	if o := op.Options; o != nil {
-		n += optionsOverhead + len(o.ID.Key) + len(o.NewName) + len(payload.Of(o).Encoded)
+		n += optionsOverhead + len(o.ID.Key) + len(o.NewName) + len(o.Payload)
 	}
 	return n
 }

@@ -10,7 +10,7 @@ import (
 
 	"pgregory.net/rapid"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 )
 
 // TestCoalescedResults checks that the results derived from coalesced records equal the results of
@@ -20,16 +20,16 @@ func TestCoalescedResults(t *testing.T) {
 		var (
 			b    Batch
 			refs []OpRef
-			ops  []quipu.Op
+			ops  []Op
 		)
 		b.Reset()
 		n := rapid.IntRange(1, 200).Draw(t, "n")
 		for range n {
-			op := quipu.Op{Kind: quipu.KindAdd, Tenant: quipu.DefaultTenant,
+			op := Op{Kind: KindAdd, Tenant: quipu.DefaultTenant,
 				Name:  fmt.Sprint("c", rapid.IntRange(0, 3).Draw(t, "name")),
 				Value: quipu.Int(rapid.SampledFrom([]int64{1, 1, 1, -1, 5, math.MaxInt64, math.MinInt64, math.MaxInt64 - 3}).Draw(t, "delta"))}
 			if rapid.IntRange(0, 9).Draw(t, "read") == 0 {
-				op = quipu.Op{Kind: quipu.KindGet, Tenant: op.Tenant, Name: op.Name}
+				op = Op{Kind: KindGet, Tenant: op.Tenant, Name: op.Name}
 			}
 			ops = append(ops, op)
 			refs = append(refs, b.Add(&op, Hash(op.Tenant, op.Name), true /* coalesce */))
@@ -38,7 +38,7 @@ func TestCoalescedResults(t *testing.T) {
 		apply(&b, start)
 		want := referenceResults(ops, refs, start)
 		for i := range ops {
-			if got := b.Result(refs[i], ops[i].Value.Whole); got != want[i] {
+			if got := b.Result(refs[i], ops[i].Value.Floor()); got != want[i] {
 				t.Fatalf("operation %d (%+v): got %+v, want %+v", i, ops[i], got, want[i])
 			}
 		}
@@ -73,7 +73,7 @@ func (c *counterState) add(delta int64) bool {
 
 // referenceResults runs the operations one at a time in batch order. That order can differ from the
 // order of ops, because coalescing moves an add ahead of operations on other names.
-func referenceResults(ops []quipu.Op, refs []OpRef, start map[string]int64) []quipu.Result {
+func referenceResults(ops []Op, refs []OpRef, start map[string]int64) []Result {
 	order := make([]int, len(ops))
 	for i := range order {
 		order[i] = i
@@ -84,7 +84,7 @@ func referenceResults(ops []quipu.Op, refs []OpRef, start map[string]int64) []qu
 	})
 	state := initialState(start)
 	revision := uint64(100)
-	results := make([]quipu.Result, len(ops))
+	results := make([]Result, len(ops))
 	for _, i := range order {
 		op := ops[i]
 		c := state[op.Name]
@@ -92,9 +92,9 @@ func referenceResults(ops []quipu.Op, refs []OpRef, start map[string]int64) []qu
 			c = &counterState{}
 			state[op.Name] = c
 		}
-		r := quipu.Result{Old: quipu.Int(c.value), Existed: c.exists}
-		if op.Kind == quipu.KindAdd {
-			if c.add(op.Value.Whole) {
+		r := Result{Old: quipu.Int(c.value), Existed: c.exists}
+		if op.Kind == KindAdd {
+			if c.add(op.Value.Floor()) {
 				r.Changed, c.revision = true, revision
 			} else {
 				r.Code = quipu.CodeOverflow
@@ -121,10 +121,10 @@ func apply(b *Batch, start map[string]int64) {
 		rr := RecordResult{}
 		overflows := &Overflows{PrevRevision: c.revision}
 		rr.Old, rr.Existed = quipu.Int(c.value), c.exists
-		if r.Op.Kind == quipu.KindAdd {
+		if r.Op.Kind == KindAdd {
 			rr.Revision = revision
 			position := uint32(0)
-			for _, run := range append([]Run{{r.Op.Value.Whole, r.Times}}, r.ExtraRuns...) {
+			for _, run := range append([]Run{{r.Op.Value.Floor(), r.Times}}, r.ExtraRuns...) {
 				for range run.Times {
 					if c.add(run.Delta) {
 						c.revision, rr.Changed = revision+uint64(position), true
@@ -160,18 +160,18 @@ func TestManyOverflows(t *testing.T) {
 	const times = 1 << 30
 	var b Batch
 	b.Reset()
-	op := quipu.Op{Kind: quipu.KindAdd, Tenant: quipu.DefaultTenant, Name: "c", Value: quipu.Int(1)}
+	op := Op{Kind: KindAdd, Tenant: quipu.DefaultTenant, Name: "c", Value: quipu.Int(1)}
 	b.AddRecord(&op, Hash(op.Tenant, op.Name), times, nil)
 	overflows := &Overflows{PrevRevision: 7}
 	overflows.Add(1, times-1, 1)
 	b.Results = []RecordResult{{
-		Result:    quipu.Result{Existed: true, Value: quipu.Int(math.MaxInt64), Old: quipu.Int(math.MaxInt64 - 1), Revision: 100},
+		Result:    Result{Existed: true, Value: quipu.Int(math.MaxInt64), Old: quipu.Int(math.MaxInt64 - 1), Revision: 100},
 		Overflows: overflows,
 	}}
 	for position := uint32(times - 1000); position < times; position++ {
 		got := b.Result(OpRef{position: position, prefixSum: int64(position) + 1}, 1)
 		largest := quipu.Int(math.MaxInt64)
-		want := quipu.Result{Code: quipu.CodeOverflow, Existed: true, Value: largest, Old: largest, Revision: 100}
+		want := Result{Code: quipu.CodeOverflow, Existed: true, Value: largest, Old: largest, Revision: 100}
 		if got != want {
 			t.Fatalf("operation %d: got %+v, want %+v", position, got, want)
 		}
@@ -183,13 +183,13 @@ func TestManyOverflows(t *testing.T) {
 func TestNoCoalescingAcrossWatch(t *testing.T) {
 	var b Batch
 	b.Reset()
-	add := quipu.Op{Kind: quipu.KindAdd, Tenant: quipu.DefaultTenant, Name: "c", Value: quipu.Int(1)}
-	other := quipu.Op{Kind: quipu.KindAdd, Tenant: quipu.DefaultTenant, Name: "d", Value: quipu.Int(1)}
+	add := Op{Kind: KindAdd, Tenant: quipu.DefaultTenant, Name: "c", Value: quipu.Int(1)}
+	other := Op{Kind: KindAdd, Tenant: quipu.DefaultTenant, Name: "d", Value: quipu.Int(1)}
 	h := Hash(add.Tenant, add.Name)
 	b.Add(&add, h, true /* coalesce */) // may overflow and leave the revision unchanged
 	first := len(b.Records)
 	b.Add(&other, Hash(other.Tenant, other.Name), false /* coalesce */)
-	watch := Watch{Tenant: add.Tenant, Name: add.Name, If: quipu.Precondition{Kind: quipu.IfRevision, Revision: 1}}
+	watch := Watch{Tenant: add.Tenant, Name: add.Name, If: Precondition{Kind: IfRevision, Revision: 1}}
 	b.AddGroup(Group{First: first, Count: 1, Watches: []Watch{watch}})
 	add.Value = quipu.Int(-1)
 	if p := b.Add(&add, h, true /* coalesce */); p.Record() <= first {

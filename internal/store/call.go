@@ -3,7 +3,7 @@ package store
 import (
 	"encoding/binary"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/reuse"
 )
 
@@ -118,7 +118,7 @@ type Tx interface {
 	// Do runs valid operations in order, and fills in results. If allOrNothing is set, the operations behave like such a
 	// Group. Do does not retain ops. An operation fails with CodeInvalid if it has another tenant or a request ID, or if it
 	// does not operate on a name.
-	Do(ops []quipu.Op, allOrNothing bool, results []quipu.Result)
+	Do(ops []Op, allOrNothing bool, results []Result)
 	// List is like Reader.List, but only for ListItems.
 	List(req ListRequest) (ListPage, error)
 }

@@ -4,7 +4,7 @@ import (
 	"hash/maphash"
 	"math/bits"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 )
 
 // seed is random per process, so that clients cannot craft hash collisions.
@@ -74,7 +74,7 @@ func (t *coalesceTable) record(b *Batch, s *coalesceSlot) *Record {
 }
 
 // find returns the index of the record that op can be coalesced into, if there is one.
-func (t *coalesceTable) find(b *Batch, hash uint64, op *quipu.Op) (uint32, bool) {
+func (t *coalesceTable) find(b *Batch, hash uint64, op *Op) (uint32, bool) {
 	if t.used == 0 {
 		return 0, false
 	}

@@ -3,8 +3,7 @@ package store
 import (
 	"encoding/binary"
 
-	"github.com/quipudb/quipu"
-	"github.com/quipudb/quipu/internal/payload"
+	"github.com/quipudb/quipu/clients/go/quipu"
 )
 
 // Bits in the field mask of encoded options.
@@ -38,7 +37,7 @@ const (
 //	payload       uvarint length, bytes, uvarint fingerprint
 //
 // Log entries and stored fingerprints depend on this encoding, so it must never change.
-func AppendOptions(dst []byte, o *quipu.Options, withID bool) []byte {
+func AppendOptions(dst []byte, o *Options, withID bool) []byte {
 	fields := uint16(0)
 	set := func(bit uint16, on bool) {
 		if on {
@@ -51,15 +50,14 @@ func AppendOptions(dst []byte, o *quipu.Options, withID bool) []byte {
 	set(OptionUpper, o.Upper != nil)
 	set(OptionSaturate, o.Saturate)
 	set(OptionClamp, o.Clamp)
-	set(OptionExpiry, o.Expiry != (quipu.Expiry{}))
-	set(OptionIf, o.If != (quipu.Precondition{}))
+	set(OptionExpiry, o.Expiry != (Expiry{}))
+	set(OptionIf, o.If != (Precondition{}))
 	set(OptionReplace, o.Replace)
-	set(OptionRequireCounter, o.RequireKind == quipu.KindCounter)
-	set(OptionRequireItems, o.RequireKind == quipu.KindItems)
-	set(OptionRequireHash, o.RequireKind == quipu.KindHash)
+	set(OptionRequireCounter, o.RequireKind == KindCounter)
+	set(OptionRequireItems, o.RequireKind == KindItems)
+	set(OptionRequireHash, o.RequireKind == KindHash)
 	set(OptionNewName, o.NewName != "")
-	data := payload.Of(o)
-	set(OptionPayload, *data != payload.Data{})
+	set(OptionPayload, o.Payload != "" || o.Fingerprint != 0)
 	dst = binary.LittleEndian.AppendUint16(dst, fields)
 	if fields&OptionKey != 0 {
 		dst = AppendText(dst, o.ID.Key)
@@ -91,7 +89,7 @@ func AppendOptions(dst []byte, o *quipu.Options, withID bool) []byte {
 		dst = AppendText(dst, o.NewName)
 	}
 	if fields&OptionPayload != 0 {
-		dst = binary.AppendUvarint(AppendText(dst, data.Encoded), data.Fingerprint)
+		dst = binary.AppendUvarint(AppendText(dst, o.Payload), o.Fingerprint)
 	}
 	return dst
 }
@@ -103,11 +101,11 @@ func AppendText(dst []byte, s string) []byte {
 
 // AppendDecimal appends the whole part of d as a varint, and its fraction as a uvarint.
 func AppendDecimal(dst []byte, d quipu.Decimal) []byte {
-	return binary.AppendUvarint(binary.AppendVarint(dst, d.Whole), d.Fraction)
+	return binary.AppendUvarint(binary.AppendVarint(dst, d.Floor()), d.Fraction())
 }
 
 // AppendPrecondition appends the encoding of p to dst: a uint8 kind and a uvarint revision.
-func AppendPrecondition(dst []byte, p quipu.Precondition) []byte {
+func AppendPrecondition(dst []byte, p Precondition) []byte {
 	dst = append(dst, byte(p.Kind))
 	return binary.AppendUvarint(dst, p.Revision)
 }

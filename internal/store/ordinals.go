@@ -3,14 +3,12 @@ package store
 import (
 	"hash/maphash"
 	"math/bits"
-
-	"github.com/quipudb/quipu"
 )
 
 // AssignOrdinals sets the Ordinal of each request ID in ops. Operations with the same tenant, name and
 // key are numbered in order, starting at 0. The API servers call it on the writes that share the ID of
 // an HTTP request or Redis command. A write that has an ID of its own is not numbered.
-func AssignOrdinals(ops []quipu.Op) {
+func AssignOrdinals(ops []Op) {
 	if len(ops) < 2 {
 		return
 	}

@@ -4,18 +4,16 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"testing"
-
-	"github.com/quipudb/quipu"
 )
 
 // TestAssignOrdinals checks that operations are numbered separately for each tenant, name and key.
 func TestAssignOrdinals(t *testing.T) {
 	rng := rand.New(rand.NewPCG(1, 2))
-	ops := make([]quipu.Op, 3000)
+	ops := make([]Op, 3000)
 	for i := range ops {
-		ops[i] = quipu.Op{Kind: quipu.KindAdd, Tenant: fmt.Sprint("t", rng.IntN(3)), Name: fmt.Sprint("n", rng.IntN(10))}
+		ops[i] = Op{Kind: KindAdd, Tenant: fmt.Sprint("t", rng.IntN(3)), Name: fmt.Sprint("n", rng.IntN(10))}
 		if rng.IntN(10) > 0 {
-			ops[i].Options = &quipu.Options{ID: quipu.RequestID{Key: fmt.Sprint("k", rng.IntN(20)), Ordinal: 99}}
+			ops[i].Options = &Options{ID: RequestID{Key: fmt.Sprint("k", rng.IntN(20)), Ordinal: 99}}
 		}
 	}
 	AssignOrdinals(ops)

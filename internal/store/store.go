@@ -12,7 +12,7 @@ import (
 	"errors"
 	"time"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 )
 
 // Store holds counters, item sets and hashes. All methods are safe for concurrent use. Reads through the
@@ -48,11 +48,11 @@ type Store interface {
 	// hashes is nil or holds Hash(tenant, name) for each operation. hints is nil or holds a zero for
 	// each operation. The store may write each name's location to hints, and the caller passes it back
 	// in Record.Hint to save a lookup. The store must tolerate outdated hints.
-	Resident(ops []quipu.Op, hashes []uint64, hints []uint32) bool
+	Resident(ops []Op, hashes []uint64, hints []uint32) bool
 
 	// Load prefetches the data for ops into memory. It may wait for the disk. It returns quipu.ErrNotReady
 	// if the cluster's ledger version does not support ops, which must then not be submitted.
-	Load(ctx context.Context, ops []quipu.Op) error
+	Load(ctx context.Context, ops []Op) error
 
 	// Stale returns a reader of this node's local state, which works without contacting other nodes.
 	// The reader returns only durable values. It reflects all writes acknowledged by this node, and
@@ -80,10 +80,10 @@ type CapacityNotifier interface {
 type Reader interface {
 	// TryRead runs read-only operations at a single point in time if it can do so without a disk read,
 	// and reports whether it did. results must have the same length as ops.
-	TryRead(ops []quipu.Op, results []quipu.Result) bool
+	TryRead(ops []Op, results []Result) bool
 
 	// Read is like TryRead, but waits for the disk if necessary.
-	Read(ctx context.Context, ops []quipu.Op, results []quipu.Result) error
+	Read(ctx context.Context, ops []Op, results []Result) error
 
 	// List returns a page of names, items or tenants in byte order, as of a single point in time. It
 	// may wait for the disk.
@@ -124,7 +124,7 @@ type ListRequest struct {
 	After string
 	// Kind restricts ListNames to one kind, and KindNone lists all kinds. ListItems lists the fields of a hash if
 	// Kind is KindHash, and the items of a set otherwise. A name of another kind has no entries.
-	Kind quipu.NameKind
+	Kind NameKind
 	// Limit is the maximum number of entries, from 1 to limit.ListPage.
 	Limit int
 }
@@ -143,7 +143,7 @@ type ListPage struct {
 // ListEntry is a name, an item, a field or a tenant. For items and tenants, only Name is set. A field also has a Value.
 type ListEntry struct {
 	Name     string
-	Kind     quipu.NameKind
+	Kind     NameKind
 	Value    quipu.Decimal // value of a counter or field, or number of items or fields
 	Revision uint64
 	ExpireAt int64 // log time in milliseconds, or 0 for no expiry
@@ -162,10 +162,10 @@ func AsError(err error) *quipu.Error {
 }
 
 // FailAll sets every result to the code of AsError(err).
-func FailAll(results []quipu.Result, err error) {
+func FailAll(results []Result, err error) {
 	code := AsError(err).Code
 	for i := range results {
-		results[i] = quipu.Result{Code: code}
+		results[i] = Result{Code: code}
 	}
 }
 

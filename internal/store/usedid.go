@@ -8,10 +8,11 @@ import (
 
 	"github.com/cespare/xxhash/v2"
 
-	"github.com/quipudb/quipu"
-	"github.com/quipudb/quipu/internal/limit"
-	"github.com/quipudb/quipu/internal/payload"
+	"github.com/quipudb/quipu/clients/go/quipu"
 )
+
+// MaxReplyBytes limits the reply in a [Receipt].
+const MaxReplyBytes = 4 << 10
 
 // IDMigrator exports and imports used request IDs, so that retries remain exactly-once after a
 // migration to another cluster.
@@ -40,13 +41,13 @@ type UsedIDPage struct {
 // UsedID is the request ID of an applied operation, together with its receipt.
 type UsedID struct {
 	Tenant, Name string // Name is empty for a tenant-wide operation
-	ID           quipu.RequestID
+	ID           RequestID
 	Receipt
 }
 
 // ImportOp returns the KindImportID operation that records u.
-func (u *UsedID) ImportOp() quipu.Op {
-	op := quipu.Op{Kind: KindImportID, Tenant: u.Tenant, Name: u.Name, Options: &quipu.Options{ID: u.ID}}
+func (u *UsedID) ImportOp() Op {
+	op := Op{Kind: KindImportID, Tenant: u.Tenant, Name: u.Name, Options: &Options{ID: u.ID}}
 	SetPayload(&op, string(u.Append(nil)))
 	return op
 }
@@ -56,8 +57,8 @@ type Receipt struct {
 	// Fingerprint identifies the original operation. See Matches.
 	Fingerprint uint64
 	// Result is the original result.
-	Result quipu.Result
-	// Reply is the original reply of a [Call]. It has at most limit.StoredReplyBytes.
+	Result Result
+	// Reply is the original reply of a [Call]. It has at most MaxReplyBytes.
 	Reply string
 }
 
@@ -124,7 +125,7 @@ func ParseReceipt[T string | []byte](data T) (rc Receipt, err error) {
 	rc.Fingerprint = binary.LittleEndian.Uint64(b[1:])
 	r := &rc.Result
 	flags := b[headerSize-1]
-	r.Kind = quipu.NameKind(flags & kindMask)
+	r.Kind = NameKind(flags & kindMask)
 	r.Existed = flags&flagExisted != 0
 	r.MemberExisted = flags&flagMemberExisted != 0
 	r.Changed = flags&flagChanged != 0
@@ -142,13 +143,19 @@ func ParseReceipt[T string | []byte](data T) (rc Receipt, err error) {
 		v := readUvarint()
 		return int64(v>>1) ^ -int64(v&1) // zigzag decoding, as in binary.Varint
 	}
-	r.Value = quipu.Decimal{Whole: readVarint(), Fraction: readUvarint()}
-	r.Old = quipu.Decimal{Whole: readVarint(), Fraction: readUvarint()}
+	readDecimal := func() quipu.Decimal {
+		floor, fraction := readVarint(), readUvarint()
+		if fraction >= quipu.FractionScale {
+			err, fraction = ErrInvalidReceipt, 0
+		}
+		return quipu.NewDecimal(floor, fraction)
+	}
+	r.Value, r.Old = readDecimal(), readDecimal()
 	r.Revision, r.ExpireAt, r.Now = readUvarint(), readVarint(), readVarint()
 	reply := data[len(b)-len(rest):]
 	hasUnknownFlags := flags >= flagReply<<1
-	validReply := (len(reply) > 0) == (flags&flagReply != 0) && len(reply) <= limit.StoredReplyBytes
-	if err != nil || !validReply || hasUnknownFlags || max(r.Value.Fraction, r.Old.Fraction) >= quipu.FractionScale {
+	validReply := (len(reply) > 0) == (flags&flagReply != 0) && len(reply) <= MaxReplyBytes
+	if err != nil || !validReply || hasUnknownFlags {
 		return Receipt{}, ErrInvalidReceipt
 	}
 	rc.Reply = strings.Clone(string(reply))
@@ -156,19 +163,19 @@ func ParseReceipt[T string | []byte](data T) (rc Receipt, err error) {
 }
 
 // importedReceipt returns the receipt in a KindImportID operation, which must satisfy HasValidReceipt.
-func importedReceipt(op *quipu.Op) Receipt {
+func importedReceipt(op *Op) Receipt {
 	rc, _ := ParseReceipt(Payload(op))
 	return rc
 }
 
 // HasValidReceipt reports whether a KindImportID operation contains a well-formed receipt.
-func HasValidReceipt(op *quipu.Op) bool {
+func HasValidReceipt(op *Op) bool {
 	_, err := ParseReceipt(Payload(op))
 	return err == nil
 }
 
 // NewReceipt returns the receipt for an operation that was applied with result r.
-func NewReceipt(op *quipu.Op, r quipu.Result) Receipt {
+func NewReceipt(op *Op, r Result) Receipt {
 	if op.Kind == KindImportID {
 		return importedReceipt(op)
 	}
@@ -178,12 +185,12 @@ func NewReceipt(op *quipu.Op, r quipu.Result) Receipt {
 // Fingerprint hashes an operation's kind, member, value and options, excluding the request ID. Stores
 // use it to distinguish a retry from a different operation with the same ID. Fingerprints are stored,
 // so the computation must never change.
-func Fingerprint(op *quipu.Op) uint64 {
+func Fingerprint(op *Op) uint64 {
 	if op.Kind == KindImportID {
 		return importedReceipt(op).Fingerprint
 	}
 	if op.Kind == KindCall || op.Kind == KindEffects {
-		return payload.Of(op.Options).Fingerprint
+		return op.Options.Fingerprint
 	}
 	var buf [128]byte
 	b := append(buf[:0], byte(op.Kind))
@@ -196,11 +203,11 @@ func Fingerprint(op *quipu.Op) uint64 {
 }
 
 // Matches reports whether op is a retry of the operation that produced the receipt.
-func (rc *Receipt) Matches(op *quipu.Op) bool { return rc.Fingerprint == Fingerprint(op) }
+func (rc *Receipt) Matches(op *Op) bool { return rc.Fingerprint == Fingerprint(op) }
 
 // batchSubmitter is the subset of Store that SubmitImportedIDs uses.
 type batchSubmitter interface {
-	Load(ctx context.Context, ops []quipu.Op) error
+	Load(ctx context.Context, ops []Op) error
 	Submit(b *Batch, done func(*Batch))
 }
 
@@ -210,7 +217,7 @@ func SubmitImportedIDs(ctx context.Context, s batchSubmitter, ids []UsedID) (imp
 	if len(ids) == 0 {
 		return 0, nil
 	}
-	ops := make([]quipu.Op, len(ids))
+	ops := make([]Op, len(ids))
 	b := new(Batch)
 	b.Reset()
 	for i := range ids {

@@ -13,24 +13,25 @@ import (
 	"testing"
 	"time"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/background"
 	"github.com/quipudb/quipu/internal/ledger/backupfile"
+	"github.com/quipudb/quipu/internal/store"
 	"github.com/quipudb/quipu/internal/tablestore/lsm"
 	"github.com/quipudb/quipu/internal/tablestore/table"
 	"github.com/quipudb/quipu/internal/tablestore/table/tabletest"
 )
 
 // addOnce increments the test counter of a shard, always with the same request ID.
-func (n *node) addOnce(shard int) quipu.Result {
+func (n *node) addOnce(shard int) store.Result {
 	op := n.addOp(shard)
-	op.Options = &quipu.Options{ID: quipu.RequestID{Key: "once"}}
+	op.Options = &store.Options{ID: store.RequestID{Key: "once"}}
 	return n.submit(op)
 }
 
 // fill gives a shard a request ID, and more names than one read of a blob returns.
 func (n *node) fill(shard int) {
-	ops := make([]quipu.Op, 2000)
+	ops := make([]store.Op, 2000)
 	for i := range ops {
 		ops[i] = n.addOp(shard)
 		ops[i].Name = fmt.Sprintf("%x", sha256.Sum256(fmt.Append(nil, i)))
@@ -42,7 +43,7 @@ func (n *node) fill(shard int) {
 
 // replaceBlobs deletes the names of fill, and waits until their blobs are deleted unless they are pinned.
 func (n *node) replaceBlobs(shard int) {
-	if r := n.submit(quipu.Op{Kind: quipu.KindDropTenant, Tenant: n.tenantOf(shard)}); r.Code != quipu.CodeOK {
+	if r := n.submit(store.Op{Kind: store.KindDropTenant, Tenant: n.tenantOf(shard)}); r.Code != quipu.CodeOK {
 		n.cluster.Errorf("drop tenant: %s", r.Code)
 	}
 	time.Sleep(3 * lsm.PinDuration)
@@ -119,7 +120,7 @@ func TestBackupUnderLoad(t *testing.T) {
 			if count < before[shard] || count > after[shard] {
 				c.Errorf("shard %d has the count %d, want %d to %d", shard, count, before[shard], after[shard])
 			}
-			if r := n.addOnce(shard); !r.Replayed || r.Value.Whole != 1 {
+			if r := n.addOnce(shard); !r.Replayed || r.Value.Floor() != 1 {
 				c.Errorf("resent add = %+v, want the original result", r)
 			}
 			n.wantAdd(shard, count+1)

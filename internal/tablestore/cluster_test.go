@@ -11,7 +11,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/network/peer"
 	"github.com/quipudb/quipu/internal/store"
 	"github.com/quipudb/quipu/internal/tablestore/rpc"
@@ -310,7 +310,7 @@ func (s *Store) tenantOf(shard int) string {
 }
 
 // submit commits the operations, which must belong to one tenant, and returns the result of the first.
-func (s *Store) submit(ops ...quipu.Op) quipu.Result {
+func (s *Store) submit(ops ...store.Op) store.Result {
 	b := new(store.Batch)
 	b.Reset()
 	for i := range ops {
@@ -320,32 +320,34 @@ func (s *Store) submit(ops ...quipu.Op) quipu.Result {
 }
 
 // submitBatch returns the result of the first operation. For a call, Value is the number at the start of the reply.
-func (s *Store) submitBatch(b *store.Batch) quipu.Result {
+func (s *Store) submitBatch(b *store.Batch) store.Result {
 	done := make(chan struct{})
 	s.Shards()[s.ShardOf(b.Records[0].Op.Tenant)].Submit(b, func(*store.Batch) { close(done) })
 	<-done
-	result := b.Result(store.OpRef{}, b.Records[0].Op.Value.Whole)
+	result := b.Result(store.OpRef{}, b.Records[0].Op.Value.Floor())
 	if b.Records[0].Op.Kind == store.KindCall && result.Code == quipu.CodeOK {
-		fmt.Sscan(b.Reply(store.OpRef{}), &result.Value.Whole)
+		var n int64
+		fmt.Sscan(b.Reply(store.OpRef{}), &n)
+		result.Value = quipu.Int(n)
 	}
 	return result
 }
 
 // addOp returns an operation that increments the test counter of a shard.
-func (s *Store) addOp(shard int) quipu.Op {
-	return quipu.Op{Kind: quipu.KindAdd, Tenant: s.tenantOf(shard), Name: "n", Value: quipu.Int(1)}
+func (s *Store) addOp(shard int) store.Op {
+	return store.Op{Kind: store.KindAdd, Tenant: s.tenantOf(shard), Name: "n", Value: quipu.Int(1)}
 }
 
 func (s *Store) get(shard int) (int64, error) {
-	results := make([]quipu.Result, 1)
-	err := s.Shards()[shard].Read(context.Background(), []quipu.Op{{Kind: quipu.KindGet, Tenant: s.tenantOf(shard), Name: "n"}}, results)
-	return results[0].Value.Whole, errors.Join(err, results[0].Err())
+	results := make([]store.Result, 1)
+	err := s.Shards()[shard].Read(context.Background(), []store.Op{{Kind: store.KindGet, Tenant: s.tenantOf(shard), Name: "n"}}, results)
+	return results[0].Value.Floor(), errors.Join(err, results[0].Err())
 }
 
 func (n *node) wantAdd(shard int, want int64) {
 	n.cluster.Helper()
 	if r := n.submit(n.addOp(shard)); r.Code != quipu.CodeOK || r.Value != quipu.Int(want) {
-		n.cluster.Errorf("add to shard %d through %s = %d (%s), want %d", shard, n.self.Node, r.Value.Whole, r.Code, want)
+		n.cluster.Errorf("add to shard %d through %s = %d (%s), want %d", shard, n.self.Node, r.Value.Floor(), r.Code, want)
 	}
 }
 

@@ -6,7 +6,7 @@ import (
 	"log/slog"
 	"sync"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/tablestore/ring"
 	"github.com/quipudb/quipu/internal/tablestore/shard"
 	"github.com/quipudb/quipu/internal/tablestore/table"

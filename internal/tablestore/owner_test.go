@@ -13,8 +13,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/ledger"
+	"github.com/quipudb/quipu/internal/store"
 	"github.com/quipudb/quipu/internal/tablestore/rpc"
 	"github.com/quipudb/quipu/internal/tablestore/table"
 	"github.com/quipudb/quipu/internal/tablestore/table/tabletest"
@@ -729,10 +730,10 @@ func TestCachesShareBudget(t *testing.T) {
 		c.configure = func(cfg *Config) { cfg.CacheBytes = budget }
 		a := c.start("a")
 		fill := func(shard int) (used int64) {
-			ops := make([]quipu.Op, 300)
+			ops := make([]store.Op, 300)
 			for round := range 12 {
 				for i := range ops {
-					ops[i] = quipu.Op{Kind: quipu.KindAdd, Tenant: a.tenantOf(shard), Name: fmt.Sprint(round, "/", i), Value: quipu.Int(1)}
+					ops[i] = store.Op{Kind: store.KindAdd, Tenant: a.tenantOf(shard), Name: fmt.Sprint(round, "/", i), Value: quipu.Int(1)}
 				}
 				must(0, new(a.submit(ops...)).Err())
 				time.Sleep(500 * time.Millisecond)

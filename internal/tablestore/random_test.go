@@ -9,8 +9,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/network/peer"
+	"github.com/quipudb/quipu/internal/store"
 	"github.com/quipudb/quipu/internal/tablestore/table/tabletest"
 	"github.com/quipudb/quipu/internal/testutil/storetest"
 )
@@ -131,7 +132,7 @@ func (r *randomRun) runClient(shard, index int) {
 		}
 		op := n.addOp(shard)
 		if shard%2 == 1 {
-			op.Options = &quipu.Options{ID: quipu.RequestID{Key: fmt.Sprint(index, "/", i)}}
+			op.Options = &store.Options{ID: store.RequestID{Key: fmt.Sprint(index, "/", i)}}
 		}
 		if r.intN(2) == 0 {
 			op = storetest.Increment(op.Tenant, op.Name, 1).Op(op.Tenant, op.ID())
@@ -146,7 +147,7 @@ func (r *randomRun) runClient(shard, index int) {
 			time.Sleep(200 * time.Millisecond)
 			result = r.current[index].get().submit(op)
 		}
-		h.end(r.T, 1, lowest, result.Value.Whole, result.Outcome())
+		h.end(r.T, 1, lowest, result.Value.Floor(), result.Outcome())
 	}
 }
 

@@ -10,7 +10,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/ledger"
 	"github.com/quipudb/quipu/internal/network/peer"
 	"github.com/quipudb/quipu/internal/reuse"
@@ -100,10 +100,10 @@ func (s *sender) commit(ctx context.Context, b *store.Batch) quipu.Code {
 }
 
 // Resident implements store.Store. A sender holds no data, so only the ledger version matters.
-func (s *sender) Resident(ops []quipu.Op, _ []uint64, _ []uint32) bool { return s.gate.Allows(ops) }
+func (s *sender) Resident(ops []store.Op, _ []uint64, _ []uint32) bool { return s.gate.Allows(ops) }
 
 // Load implements store.Store.
-func (s *sender) Load(ctx context.Context, ops []quipu.Op) error {
+func (s *sender) Load(ctx context.Context, ops []store.Op) error {
 	return s.gate.Check(ops, func() uint64 { return s.ledgerVersion(ctx) })
 }
 
@@ -248,7 +248,7 @@ func queryGob[Response any](ctx context.Context, s *sender, kind op, arguments a
 }
 
 // Read implements store.Reader.
-func (s *sender) Read(ctx context.Context, ops []quipu.Op, results []quipu.Result) error {
+func (s *sender) Read(ctx context.Context, ops []store.Op, results []store.Result) error {
 	if len(ops) > maxReadOps {
 		return tooLarge("operations", len(ops), maxReadOps)
 	}
@@ -304,6 +304,6 @@ func (s *sender) ImportIDs(ctx context.Context, ids []store.UsedID) (imported in
 // The remaining methods of store.Store are trivial, because a sender holds no data.
 
 func (s *sender) MaxInFlight() int                              { return 1 }
-func (s *sender) TryRead([]quipu.Op, []quipu.Result) bool       { return false }
+func (s *sender) TryRead([]store.Op, []store.Result) bool       { return false }
 func (s *sender) Stale() (store.Reader, time.Duration)          { return s, 0 }
 func (s *sender) WhenCurrent(_ time.Duration, done func(error)) { done(nil) }

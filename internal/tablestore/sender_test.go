@@ -10,7 +10,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/ledger"
 	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/naming"
@@ -266,7 +266,7 @@ func TestStalledShardBlocksNoOther(t *testing.T) {
 func TestInvalidBatchesAreRejected(t *testing.T) {
 	runForwarding(t, func(c *cluster, a, _ *node, i int) {
 		before := a.Stats().Forwarded
-		large := make([]quipu.Op, shard.MaxBatchBytes/quipu.MaxNameBytes)
+		large := make([]store.Op, shard.MaxBatchBytes/quipu.MaxNameBytes)
 		for j := range large {
 			large[j] = a.addOp(i)
 			large[j].Name = strings.Repeat("n", quipu.MaxNameBytes)
@@ -279,13 +279,13 @@ func TestInvalidBatchesAreRejected(t *testing.T) {
 		if r := a.submit(a.addOp(i), nameless); r.Code != quipu.CodeInvalid {
 			c.Errorf("batch with an empty name = %s, want invalid", r.Code)
 		}
-		if err := a.Shards()[i].Read(c.Context(), make([]quipu.Op, maxReadOps+1), nil); !errors.Is(err, quipu.ErrTooLarge) {
+		if err := a.Shards()[i].Read(c.Context(), make([]store.Op, maxReadOps+1), nil); !errors.Is(err, quipu.ErrTooLarge) {
 			c.Errorf("large read = %v, want ErrTooLarge", err)
 		}
 		if n := a.Stats().Forwarded - before; n != 0 {
 			c.Errorf("%d invalid requests were sent", n)
 		}
-		if err := a.Shards()[i].Read(c.Context(), []quipu.Op{a.addOp(i)}, make([]quipu.Result, 1)); !errors.Is(err, quipu.ErrInvalid) {
+		if err := a.Shards()[i].Read(c.Context(), []store.Op{a.addOp(i)}, make([]store.Result, 1)); !errors.Is(err, quipu.ErrInvalid) {
 			c.Errorf("Read of an add = %v, want ErrInvalid", err)
 		}
 		a.wantAdd(i, 2)
@@ -320,8 +320,8 @@ func TestOverPeerTransport(t *testing.T) {
 	}
 	a := open("a")
 	const name = "not UTF-8: \xff"
-	add := quipu.Op{Kind: quipu.KindAdd, Tenant: "t", Name: name, Value: quipu.Int(5)}
-	add.Options = &quipu.Options{ID: quipu.RequestID{Key: "\xfe"}}
+	add := store.Op{Kind: store.KindAdd, Tenant: "t", Name: name, Value: quipu.Int(5)}
+	add.Options = &store.Options{ID: store.RequestID{Key: "\xfe"}}
 	must(0, new(a.submit(add)).Err())
 	b := open("b")
 	ctx, remote := t.Context(), b.Shards()[0]
@@ -329,9 +329,9 @@ func TestOverPeerTransport(t *testing.T) {
 		t.Errorf("retry = %+v, want a replay", r)
 	}
 
-	ops, results := make([]quipu.Op, limit.BatchOps), make([]quipu.Result, limit.BatchOps)
+	ops, results := make([]store.Op, limit.BatchOps), make([]store.Result, limit.BatchOps)
 	for i := range ops {
-		ops[i] = quipu.Op{Kind: quipu.KindGet, Tenant: "t", Name: fmt.Sprintf("%0420d", i)}
+		ops[i] = store.Op{Kind: store.KindGet, Tenant: "t", Name: fmt.Sprintf("%0420d", i)}
 	}
 	ops[len(ops)-1].Name = name
 	if err := remote.Read(ctx, ops, results); err != nil || results[0].Existed || results[len(ops)-1].Value != quipu.Int(5) {
@@ -372,7 +372,7 @@ func FuzzRequest(f *testing.F) {
 	f.Cleanup(func() { s.Close() })
 	must(0, new(s.submit(s.addOp(0))).Err())
 	b := new(store.Batch)
-	b.AddRecord(&quipu.Op{Kind: quipu.KindGet, Tenant: "t", Name: "n"}, 0, 1, nil)
+	b.AddRecord(&store.Op{Kind: store.KindGet, Tenant: "t", Name: "n"}, 0, 1, nil)
 	for kind := range opTakeOver + 2 {
 		f.Add(ledger.AppendEntry(newRequest(kind, 0), &ledger.Entry{Type: ledger.EntryBatch, Batch: b}))
 		for _, body := range []any{"t", store.ListRequest{Tenant: "t", Limit: -1}, usedIDsRequest{Limit: 1 << 40}} {
@@ -414,17 +414,17 @@ func TestSlowCommits(t *testing.T) {
 
 func TestFractionsAndHiddenNamesAreForwarded(t *testing.T) {
 	runForwarding(t, func(c *cluster, a, _ *node, i int) {
-		tenant, value := a.tenantOf(i), quipu.Decimal{Whole: -2, Fraction: 1}
+		tenant, value := a.tenantOf(i), quipu.NewDecimal(-2, 1)
 		for target, name := range map[store.ListTarget]string{store.ListNames: "n", store.ListHiddenNames: naming.HiddenPrefix + "n"} {
-			set := quipu.Op{Kind: quipu.KindSet, Tenant: tenant, Name: name, Value: value}
+			set := store.Op{Kind: store.KindSet, Tenant: tenant, Name: name, Value: value}
 			if r := a.submit(set); r.Code != quipu.CodeOK || r.Value != value {
 				c.Errorf("set %q = %+v, want %v", name, r, value)
 			}
-			if r := a.submit(quipu.Op{Kind: quipu.KindAdd, Tenant: tenant, Name: name, IntegerOnly: true}); r.Code != quipu.CodeNotInteger {
+			if r := a.submit(store.Op{Kind: store.KindAdd, Tenant: tenant, Name: name, IntegerOnly: true}); r.Code != quipu.CodeNotInteger {
 				c.Errorf("integer add to %q = %v, want not-integer", name, r.Code)
 			}
-			results := make([]quipu.Result, 1)
-			must(0, a.Shards()[i].Read(c.Context(), []quipu.Op{{Kind: quipu.KindGet, Tenant: tenant, Name: name}}, results))
+			results := make([]store.Result, 1)
+			must(0, a.Shards()[i].Read(c.Context(), []store.Op{{Kind: store.KindGet, Tenant: tenant, Name: name}}, results))
 			if got := results[0].Value; got != value {
 				c.Errorf("get %q = %v, want %v", name, got, value)
 			}
@@ -449,10 +449,10 @@ func TestVersionGate(t *testing.T) {
 			c.Helper()
 			for i, shard := range a.Shards() { // local and forwarded
 				p := must(pool.New(pool.Config{Store: shard}))
-				field := quipu.Op{Kind: quipu.KindAddField, Tenant: a.tenantOf(i), Name: "views", Member: "home"}
-				results := make([]quipu.Result, 2)
-				p.Do(c.Context(), []quipu.Op{field}, nil, results[:1])
-				p.Do(c.Context(), []quipu.Op{a.addOp(i)}, nil, results[1:])
+				field := store.Op{Kind: store.KindAddField, Tenant: a.tenantOf(i), Name: "views", Member: "home"}
+				results := make([]store.Result, 2)
+				p.Do(c.Context(), []store.Op{field}, nil, results[:1])
+				p.Do(c.Context(), []store.Op{a.addOp(i)}, nil, results[1:])
 				if results[0].Code != want || results[1].Code != quipu.CodeOK {
 					c.Errorf("adds to a field and a counter in shard %d = %v, %v; want %v, ok", i, results[0].Code, results[1].Code, want)
 				}

@@ -11,7 +11,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/ledger"
 	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/network/peer"
@@ -255,7 +255,7 @@ func serveRead(ctx context.Context, sh *shard.Shard, body, dst []byte) ([]byte, 
 		return nil, errMalformedRequest
 	}
 	n := len(e.Batch.Records)
-	ops, results := make([]quipu.Op, n), make([]quipu.Result, n)
+	ops, results := make([]store.Op, n), make([]store.Result, n)
 	for i := range ops {
 		ops[i] = e.Batch.Records[i].Op
 	}

@@ -6,20 +6,21 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/naming"
+	"github.com/quipudb/quipu/internal/store"
 )
 
 // BatchKinds lists the kinds of operations that POST /v1/batch accepts.
-var BatchKinds = []quipu.Kind{
-	quipu.KindGet, quipu.KindAdd, quipu.KindSet, quipu.KindReset, quipu.KindDelete, quipu.KindExpire, quipu.KindAddItem,
-	quipu.KindRemoveItem, quipu.KindHasItem, quipu.KindCount,
-	quipu.KindGetField, quipu.KindAddField, quipu.KindSetField, quipu.KindRemoveField,
+var BatchKinds = []store.Kind{
+	store.KindGet, store.KindAdd, store.KindSet, store.KindReset, store.KindDelete, store.KindExpire, store.KindAddItem,
+	store.KindRemoveItem, store.KindHasItem, store.KindCount,
+	store.KindGetField, store.KindAddField, store.KindSetField, store.KindRemoveField,
 }
 
 // batchKinds holds BatchKinds by name.
-var batchKinds = func() map[string]quipu.Kind {
-	kinds := make(map[string]quipu.Kind)
+var batchKinds = func() map[string]store.Kind {
+	kinds := make(map[string]store.Kind)
 	for _, k := range BatchKinds {
 		kinds[k.String()] = k
 	}
@@ -27,7 +28,7 @@ var batchKinds = func() map[string]quipu.Kind {
 }()
 
 // Validate is like op.Validate. If allowHidden is true, it also accepts a hidden name.
-func Validate(op quipu.Op, allowHidden bool) error {
+func Validate(op store.Op, allowHidden bool) error {
 	if allowHidden && naming.IsHidden(op.Name) {
 		if !naming.IsValidHidden(op.Name) {
 			return quipu.Invalid("name", "is not a hidden name of at most %d bytes", naming.MaxHiddenBytes)
@@ -38,7 +39,7 @@ func Validate(op quipu.Op, allowHidden bool) error {
 }
 
 // CheckReserved returns an error if an operation of the given kind would write to a reserved tenant.
-func CheckReserved(kind quipu.Kind, tenant string) error {
+func CheckReserved(kind store.Kind, tenant string) error {
 	if !kind.IsRead() && quipu.IsReserved(tenant) {
 		return &quipu.Error{Code: quipu.CodeReserved, Field: "tenant"}
 	}
@@ -64,22 +65,22 @@ type Op struct {
 
 // Result is the result of one operation in a batch.
 type Result struct {
-	Outcome       string        `json:"outcome" enum:"applied,not_applied,unknown"`
-	Value         quipu.Decimal `json:"value" doc:"The value, or the number of items, after the operation."`
-	Applied       quipu.Decimal `json:"applied" doc:"For an add: the amount actually added."`
-	Revision      uint64        `json:"revision"`
-	Replayed      bool          `json:"replayed"`
-	Old           quipu.Decimal `json:"old" doc:"Like value, before the operation."`
-	Changed       *bool         `json:"changed,omitempty" doc:"Whether it had an effect; for a field, whether it was added or removed."`
-	Existed       bool          `json:"existed,omitzero" doc:"True if the name existed before the operation."`
-	MemberExisted bool          `json:"memberExisted,omitzero" doc:"True if the item or field existed before the operation."`
-	TTLMs         int64         `json:"ttlMs,omitzero"`
-	ExpireAtMs    int64         `json:"expireAtMs,omitzero" doc:"The expiry in milliseconds since the Unix epoch."`
-	Error         *Problem      `json:"error,omitempty"`
+	Outcome       string         `json:"outcome" enum:"applied,not_applied,unknown"`
+	Value         quipu.Decimal  `json:"value" doc:"The value, or the number of items, after the operation."`
+	Applied       quipu.Decimal  `json:"applied" doc:"For an add: the amount actually added."`
+	Revision      uint64         `json:"revision"`
+	Replayed      bool           `json:"replayed"`
+	Old           quipu.Decimal  `json:"old" doc:"Like value, before the operation."`
+	Changed       *bool          `json:"changed,omitempty" doc:"Whether it had an effect; for a field, whether it was added or removed."`
+	Existed       bool           `json:"existed,omitzero" doc:"True if the name existed before the operation."`
+	MemberExisted bool           `json:"memberExisted,omitzero" doc:"True if the item or field existed before the operation."`
+	TTLMs         int64          `json:"ttlMs,omitzero"`
+	ExpireAtMs    int64          `json:"expireAtMs,omitzero" doc:"The expiry in milliseconds since the Unix epoch."`
+	Error         *quipu.Problem `json:"error,omitempty"`
 }
 
 // NewOp validates op and returns its JSON form, which refers to op. It is the inverse of [Op.Parse].
-func NewOp(op *quipu.Op, defaultTenant string, allowHidden bool) (Op, error) {
+func NewOp(op *store.Op, defaultTenant string, allowHidden bool) (Op, error) {
 	checked := *op
 	checked.Tenant = cmp.Or(op.Tenant, defaultTenant)
 	if err := Validate(checked, allowHidden); err != nil {
@@ -89,13 +90,13 @@ func NewOp(op *quipu.Op, defaultTenant string, allowHidden bool) (Op, error) {
 		return Op{}, quipu.Invalid("op", "%s is not supported in a batch", op.Kind)
 	}
 	j := Op{Op: op.Kind.String(), Tenant: checked.Tenant, Name: op.Name, Item: NonEmpty(op.Member), IntegerOnly: op.IntegerOnly}
-	if op.Kind.Accepts(quipu.ArgField) {
+	if op.Kind.Accepts(store.ArgField) {
 		j.Item, j.Field = "", j.Item
 	}
 	switch {
-	case op.Kind.Accepts(quipu.ArgDelta):
+	case op.Kind.Accepts(store.ArgDelta):
 		j.Delta = (*Number)(&op.Value)
-	case op.Kind.Accepts(quipu.ArgValue):
+	case op.Kind.Accepts(store.ArgValue):
 		j.Value = (*Number)(&op.Value)
 	}
 	if op.Options == nil {
@@ -107,7 +108,7 @@ func NewOp(op *quipu.Op, defaultTenant string, allowHidden bool) (Op, error) {
 
 // setOptions copies o into j. It rejects options that the HTTP API cannot express, rather than
 // silently dropping them.
-func (j *Op) setOptions(o *quipu.Options) error {
+func (j *Op) setOptions(o *store.Options) error {
 	j.Lower, j.Upper = (*Number)(o.Lower), (*Number)(o.Upper)
 	if o.Saturate {
 		j.Overflow = "saturate"
@@ -118,19 +119,19 @@ func (j *Op) setOptions(o *quipu.Options) error {
 	if !o.ID.IsZero() {
 		j.Key = new(o.ID.String())
 	}
-	if o.RequireKind != quipu.KindNone || o.Replace || o.Clamp {
+	if o.RequireKind != store.KindNone || o.Replace || o.Clamp {
 		return quipu.Invalid("options", "RequireKind, Replace and Clamp are not supported in a batch")
 	}
 	switch kind := o.If.Kind; {
-	case kind == quipu.IfAlways:
-	case kind == quipu.IfItemAbsent:
+	case kind == store.IfAlways:
+	case kind == store.IfItemAbsent:
 		j.IfNew = true
-	case kind == quipu.IfRevision:
+	case kind == store.IfRevision:
 		j.IfRevision = &o.If.Revision
 		if o.If.Revision == 0 {
 			return quipu.Invalid("precondition", "IfRevision needs a revision; for a name that does not exist, use IfAbsent")
 		}
-	case kind == quipu.IfAbsent:
+	case kind == store.IfAbsent:
 		j.IfRevision = new(uint64) // revision 0 means that the name must not exist
 		if o.If.Revision != 0 {
 			return quipu.Invalid("precondition", "IfAbsent with a revision is not supported in a batch")
@@ -140,14 +141,14 @@ func (j *Op) setOptions(o *quipu.Options) error {
 	}
 	e := &o.Expiry
 	switch {
-	case e.Mode == quipu.ExpiryKeep:
+	case e.Mode == store.ExpiryKeep:
 		return nil
-	case e.Mode == quipu.ExpiryRemove:
+	case e.Mode == store.ExpiryRemove:
 		j.Mode = "remove"
 		return nil
-	case e.RequireExistingExpiry || e.Cond > quipu.ExpiryIfNone:
+	case e.RequireExistingExpiry || e.Cond > store.ExpiryIfNone:
 		return quipu.Invalid("expiry", "must have the condition ExpiryAlways or ExpiryIfNone in a batch")
-	case e.Cond == quipu.ExpiryIfNone:
+	case e.Cond == store.ExpiryIfNone:
 		j.Mode = "ifNone"
 	default:
 		j.Mode = "set"
@@ -162,13 +163,13 @@ func (j *Op) setOptions(o *quipu.Options) error {
 
 // Parse converts and validates one element of a batch request. headerID is the request ID from the
 // Idempotency-Key header. It applies to writes that have no request ID of their own.
-func (j *Op) Parse(headerID quipu.RequestID, allowHidden bool) (quipu.Op, error) {
+func (j *Op) Parse(headerID store.RequestID, allowHidden bool) (store.Op, error) {
 	kind, ok := batchKinds[j.Op]
 	if !ok {
-		return quipu.Op{}, quipu.Invalid("op", "must be one of %s, not %.64q", strings.Join(slices.Sorted(maps.Keys(batchKinds)), ", "), j.Op)
+		return store.Op{}, quipu.Invalid("op", "must be one of %s, not %.64q", strings.Join(slices.Sorted(maps.Keys(batchKinds)), ", "), j.Op)
 	}
-	op := quipu.Op{Kind: kind, Tenant: j.Tenant, Name: j.Name, IntegerOnly: j.IntegerOnly}
-	var options quipu.Options
+	op := store.Op{Kind: kind, Tenant: j.Tenant, Name: j.Name, IntegerOnly: j.IntegerOnly}
+	var options store.Options
 	if err := j.applyArguments(&op); err != nil {
 		return op, err
 	}
@@ -179,27 +180,27 @@ func (j *Op) Parse(headerID quipu.RequestID, allowHidden bool) (quipu.Op, error)
 		return op, err
 	}
 	if j.IfRevision != nil {
-		options.If = quipu.Precondition{Kind: quipu.IfRevision, Revision: *j.IfRevision}
+		options.If = store.Precondition{Kind: store.IfRevision, Revision: *j.IfRevision}
 		if *j.IfRevision == 0 {
-			options.If = quipu.Precondition{Kind: quipu.IfAbsent}
+			options.If = store.Precondition{Kind: store.IfAbsent}
 		}
 	}
 	if j.IfNew {
-		if !kind.Accepts(quipu.ArgIfNew) || j.IfRevision != nil {
+		if !kind.Accepts(store.ArgIfNew) || j.IfRevision != nil {
 			return op, quipu.Invalid("ifNew", "is allowed only with addItem, getField and setField, and not with ifRevision")
 		}
-		options.If.Kind = quipu.IfItemAbsent
+		options.If.Kind = store.IfItemAbsent
 	}
 	if !kind.IsRead() {
 		options.ID = headerID
 	}
 	if j.Key != nil {
 		var err error
-		if options.ID, err = quipu.ParseRequestID(*j.Key); err != nil {
+		if options.ID, err = store.ParseRequestID(*j.Key); err != nil {
 			return op, err
 		}
 	}
-	if options != (quipu.Options{}) {
+	if options != (store.Options{}) {
 		op.Options = &options
 	}
 	if err := CheckReserved(kind, op.Tenant); err != nil {
@@ -209,15 +210,15 @@ func (j *Op) Parse(headerID quipu.RequestID, allowHidden bool) (quipu.Op, error)
 }
 
 // applyArguments copies the item or field, and the delta or value.
-func (j *Op) applyArguments(op *quipu.Op) error {
+func (j *Op) applyArguments(op *store.Op) error {
 	switch {
-	case j.Delta != nil && !op.Kind.Accepts(quipu.ArgDelta):
+	case j.Delta != nil && !op.Kind.Accepts(store.ArgDelta):
 		return quipu.Invalid("delta", "is not allowed with %s", j.Op)
-	case j.Value != nil && !op.Kind.Accepts(quipu.ArgValue):
+	case j.Value != nil && !op.Kind.Accepts(store.ArgValue):
 		return quipu.Invalid("value", "is not allowed with %s", j.Op)
-	case j.Field != "" && !op.Kind.Accepts(quipu.ArgField):
+	case j.Field != "" && !op.Kind.Accepts(store.ArgField):
 		return quipu.Invalid("field", "is not allowed with %s", j.Op)
-	case j.Item != "" && op.Kind.Accepts(quipu.ArgField):
+	case j.Item != "" && op.Kind.Accepts(store.ArgField):
 		return quipu.Invalid("item", "is not allowed with %s", j.Op)
 	}
 	op.Member = string(cmp.Or(j.Item, j.Field))

@@ -1,6 +1,9 @@
 package wire
 
-import "github.com/quipudb/quipu"
+import (
+	"github.com/quipudb/quipu/clients/go/quipu"
+	"github.com/quipudb/quipu/internal/store"
+)
 
 // Expiry holds the expiry options of a write.
 type Expiry struct {
@@ -10,7 +13,7 @@ type Expiry struct {
 }
 
 // Apply validates the expiry options and copies them to o. The mode defaults to "set" if ttlMs or expireAtMs is present.
-func (x Expiry) Apply(o *quipu.Options) error {
+func (x Expiry) Apply(o *store.Options) error {
 	field, ms := "ttlMs", x.TTLMs
 	if x.ExpireAtMs != nil {
 		field, ms = "expireAtMs", x.ExpireAtMs
@@ -22,7 +25,7 @@ func (x Expiry) Apply(o *quipu.Options) error {
 		return quipu.Invalid(field, "is not allowed with expiry %q", mode)
 	case mode == "keep", mode == "" && ms == nil:
 	case mode == "remove":
-		o.Expiry = quipu.Expiry{Mode: quipu.ExpiryRemove}
+		o.Expiry = store.Expiry{Mode: store.ExpiryRemove}
 	case mode != "" && mode != "set" && mode != "ifNone":
 		return quipu.Invalid("expiry", "must be set, keep, ifNone or remove, not %.64q", mode)
 	case ms == nil:
@@ -30,9 +33,9 @@ func (x Expiry) Apply(o *quipu.Options) error {
 	case *ms <= 0:
 		return quipu.Invalid(field, "must be positive, not %d", *ms)
 	default:
-		o.Expiry = quipu.Expiry{Mode: quipu.ExpirySet, Absolute: x.ExpireAtMs != nil, Ms: *ms}
+		o.Expiry = store.Expiry{Mode: store.ExpirySet, Absolute: x.ExpireAtMs != nil, Ms: *ms}
 		if mode == "ifNone" {
-			o.Expiry.Cond = quipu.ExpiryIfNone
+			o.Expiry.Cond = store.ExpiryIfNone
 		}
 	}
 	return nil
@@ -46,7 +49,7 @@ type Bounds struct {
 }
 
 // Apply validates the bounds and copies them to o.
-func (b Bounds) Apply(o *quipu.Options) error {
+func (b Bounds) Apply(o *store.Options) error {
 	o.Lower, o.Upper = (*quipu.Decimal)(b.Lower), (*quipu.Decimal)(b.Upper)
 	switch b.Overflow {
 	case "", "reject":
@@ -59,13 +62,13 @@ func (b Bounds) Apply(o *quipu.Options) error {
 }
 
 // SetValue sets op.Value to the delta or value n of a request. If n is nil, a delta is 1, and a value is an error.
-func SetValue(op *quipu.Op, n *Number) error {
+func SetValue(op *store.Op, n *Number) error {
 	switch {
 	case n != nil:
 		op.Value = quipu.Decimal(*n)
-	case op.Kind.Accepts(quipu.ArgDelta):
+	case op.Kind.Accepts(store.ArgDelta):
 		op.Value = quipu.Int(1)
-	case op.Kind.Accepts(quipu.ArgValue):
+	case op.Kind.Accepts(store.ArgValue):
 		return quipu.Invalid("value", "is missing")
 	}
 	return nil

@@ -14,7 +14,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/auth"
 	"github.com/quipudb/quipu/internal/auth/authtest"
 	"github.com/quipudb/quipu/internal/metering"
@@ -129,12 +129,12 @@ type securedServer struct {
 
 // seed gives the tenant t the counter c, the set s and the hash h.
 func seed(b Backend) {
-	ops := []quipu.Op{
-		{Kind: quipu.KindSet, Tenant: "t", Name: "c"},
-		{Kind: quipu.KindAddItem, Tenant: "t", Name: "s", Member: "a"},
-		{Kind: quipu.KindSetField, Tenant: "t", Name: "h", Member: "f"},
+	ops := []store.Op{
+		{Kind: store.KindSet, Tenant: "t", Name: "c"},
+		{Kind: store.KindAddItem, Tenant: "t", Name: "s", Member: "a"},
+		{Kind: store.KindSetField, Tenant: "t", Name: "h", Member: "f"},
 	}
-	b.Do(context.Background(), ops, nil, make([]quipu.Result, len(ops)))
+	b.Do(context.Background(), ops, nil, make([]store.Result, len(ops)))
 }
 
 // seedReservation gives the tenant t the reservation r.
@@ -272,12 +272,12 @@ func checkAccess(t *testing.T, allowing, denying securedServer, route *route, c 
 func TestMistakesInRouteTable(t *testing.T) {
 	s := newUntouchableServer(t, authtest.New(t))
 	names := nameAPI{executor: s.executor}
-	set := handleWrite(names, quipu.KindSet, (*putJSON).apply)
+	set := handleWrite(names, store.KindSet, (*putJSON).apply)
 	s.handler = s.newHandler([]route{
 		{method: "GET", path: "/none", handler: handleHealth, undocumented: true},
 		{method: "PUT", path: "/weak/{tenant}/{name}", rule: auth.AnyToken, handler: set, undocumented: true},
 		{method: "GET", path: "/weak/{tenant}", rule: auth.AnyToken, handler: names.handleList(store.ListNames, 0), undocumented: true},
-		{method: "GET", path: "/public/{tenant}/{name}", rule: auth.Public, handler: names.handleRead(quipu.KindGet), undocumented: true},
+		{method: "GET", path: "/public/{tenant}/{name}", rule: auth.Public, handler: names.handleRead(store.KindGet), undocumented: true},
 	})
 	for _, row := range []struct {
 		caller, method, path string

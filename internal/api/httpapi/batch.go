@@ -7,7 +7,7 @@ import (
 	"slices"
 	"strconv"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/auth"
 	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/store"
@@ -44,10 +44,10 @@ func (a batchAPI) routes() []route {
 const minOpBytes = 24
 
 // parseBatch decodes and validates the body of a batch request.
-func parseBatch(ctx context.Context, gate *decodeGate, body []byte, headerID quipu.RequestID, allowHidden bool) ([]quipu.Op, error) {
+func parseBatch(ctx context.Context, gate *decodeGate, body []byte, headerID store.RequestID, allowHidden bool) ([]store.Op, error) {
 	ticket := decodeTicket{gate: gate}
 	defer ticket.release()
-	ops := make([]quipu.Op, 0, min(limit.BatchOps, len(body)/minOpBytes))
+	ops := make([]store.Op, 0, min(limit.BatchOps, len(body)/minOpBytes))
 	hasOwnKey := make([]bool, 0, cap(ops))
 	err := decodeArray(body, "operations", wire.Op{Tenant: quipu.DefaultTenant}, func(i int, elem *wire.Op) error {
 		op, err := elem.Parse(headerID, allowHidden)
@@ -73,13 +73,13 @@ func parseBatch(ctx context.Context, gate *decodeGate, body []byte, headerID qui
 // assignHeaderOrdinals numbers the writes that take their request ID from the Idempotency-Key header, so
 // that each of them is applied. A write with its own key keeps ordinal 0, so a second write with that key
 // on the same name is a retry. If such a key equals the header, the numbering on its name starts at 1.
-func assignHeaderOrdinals(ops []quipu.Op, hasOwnKey []bool, headerID quipu.RequestID) {
+func assignHeaderOrdinals(ops []store.Op, hasOwnKey []bool, headerID store.RequestID) {
 	if headerID.IsZero() {
 		return
 	}
 	type scope struct{ tenant, name string }
 	zeroTaken := make(map[scope]bool)
-	numbered := make([]quipu.Op, 0, len(ops)) // shares the Options of ops
+	numbered := make([]store.Op, 0, len(ops)) // shares the Options of ops
 	for i, op := range ops {
 		switch {
 		case op.ID() != headerID:
@@ -99,9 +99,9 @@ func assignHeaderOrdinals(ops []quipu.Op, hasOwnKey []bool, headerID quipu.Reque
 
 // checkAtomicKeys rejects an atomic batch in which only some writes have a request ID. A retry of such a
 // batch could be neither replayed nor applied as a whole.
-func checkAtomicKeys(ops []quipu.Op) error {
-	hasID := slices.ContainsFunc(ops, func(op quipu.Op) bool { return !op.Kind.IsRead() && !op.ID().IsZero() })
-	missing := slices.IndexFunc(ops, func(op quipu.Op) bool { return !op.Kind.IsRead() && op.ID().IsZero() })
+func checkAtomicKeys(ops []store.Op) error {
+	hasID := slices.ContainsFunc(ops, func(op store.Op) bool { return !op.Kind.IsRead() && !op.ID().IsZero() })
+	missing := slices.IndexFunc(ops, func(op store.Op) bool { return !op.Kind.IsRead() && op.ID().IsZero() })
 	if hasID && missing >= 0 {
 		return quipu.Invalid(fmt.Sprintf("%d/key", missing), "is missing: set it on all writes in an atomic batch, or on none")
 	}
@@ -136,7 +136,7 @@ func (a batchAPI) handleBatch(w http.ResponseWriter, r *http.Request) error {
 		return err
 	}
 
-	var results []quipu.Result
+	var results []store.Result
 	if readOnly {
 		results = a.readBatch(w, r, ops)
 	} else {
@@ -159,7 +159,7 @@ func (a batchAPI) handleBatch(w http.ResponseWriter, r *http.Request) error {
 
 // setBatchIdempotencyHeaders is setIdempotencyHeaders for a batch, which can mix new writes and replays.
 // The batch as a whole is a replay only if it applied no new write.
-func (a batchAPI) setBatchIdempotencyHeaders(w http.ResponseWriter, headerID quipu.RequestID, ops []quipu.Op, results []quipu.Result) {
+func (a batchAPI) setBatchIdempotencyHeaders(w http.ResponseWriter, headerID store.RequestID, ops []store.Op, results []store.Result) {
 	applied, replayed := false, true
 	for i := range results {
 		if results[i].Code != quipu.CodeOK || ops[i].Kind.IsRead() {
@@ -167,7 +167,7 @@ func (a batchAPI) setBatchIdempotencyHeaders(w http.ResponseWriter, headerID qui
 		}
 		applied, replayed = true, replayed && results[i].Replayed
 		if results[i].Replayed && !headerID.IsUUIDv7 && ops[i].ID().Key == headerID.Key {
-			headerID = quipu.RequestID{} // the time of its first use is unknown
+			headerID = store.RequestID{} // the time of its first use is unknown
 		}
 	}
 	if applied {
@@ -176,13 +176,13 @@ func (a batchAPI) setBatchIdempotencyHeaders(w http.ResponseWriter, headerID qui
 }
 
 // onlyReads reports whether all operations are unconditional reads, which can bypass the log.
-func onlyReads(ops []quipu.Op) bool {
-	return !slices.ContainsFunc(ops, func(op quipu.Op) bool { return !op.Kind.IsRead() || op.Options != nil })
+func onlyReads(ops []store.Op) bool {
+	return !slices.ContainsFunc(ops, func(op store.Op) bool { return !op.Kind.IsRead() || op.Options != nil })
 }
 
 // readBatch executes a batch of reads. Each tenant is read at a single point in time.
-func (a batchAPI) readBatch(w http.ResponseWriter, r *http.Request, ops []quipu.Op) []quipu.Result {
-	results := make([]quipu.Result, len(ops))
+func (a batchAPI) readBatch(w http.ResponseWriter, r *http.Request, ops []store.Op) []store.Result {
+	results := make([]store.Result, len(ops))
 	_, err := a.withReader(w, r, func(ctx context.Context, reader store.Reader) error { return reader.Read(ctx, ops, results) })
 	if err != nil {
 		store.FailAll(results, err)
@@ -193,10 +193,10 @@ func (a batchAPI) readBatch(w http.ResponseWriter, r *http.Request, ops []quipu.
 // isRequestFailure reports whether all operations failed with the same request-level error, such as
 // overload or an unknown outcome. Only then may a non-atomic batch return an error status. If part of
 // the batch was applied, an error status could make a client or load balancer resend it.
-func isRequestFailure(results []quipu.Result) bool {
+func isRequestFailure(results []store.Result) bool {
 	code := results[0].Code
 	if !code.Retryable() && code != quipu.CodeTooLarge {
 		return false
 	}
-	return !slices.ContainsFunc(results, func(r quipu.Result) bool { return r.Code != code })
+	return !slices.ContainsFunc(results, func(r store.Result) bool { return r.Code != code })
 }

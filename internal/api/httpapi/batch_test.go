@@ -5,7 +5,7 @@ import (
 	"net/http"
 	"testing"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/pool"
 	"github.com/quipudb/quipu/internal/store"
 	"github.com/quipudb/quipu/internal/testutil/memstore"
@@ -18,7 +18,7 @@ type scriptedBackend struct {
 	codes []quipu.Code
 }
 
-func (b *scriptedBackend) Do(_ context.Context, _ []quipu.Op, _ []store.Group, results []quipu.Result) {
+func (b *scriptedBackend) Do(_ context.Context, _ []store.Op, _ []store.Group, results []store.Result) {
 	for i := range results {
 		results[i].Code = b.codes[i]
 	}

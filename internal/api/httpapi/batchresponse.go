@@ -5,8 +5,9 @@ import (
 
 	"github.com/go-json-experiment/json"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/limit"
+	"github.com/quipudb/quipu/internal/store"
 )
 
 // encodeResults returns the response body of a batch. It produces the same bytes as json.Marshal of a
@@ -14,7 +15,7 @@ import (
 //
 // The encoder is written by hand because reflection over thousands of results costs as much as the
 // rest of the request. Errors are rare, so they still go through json.Marshal.
-func encodeResults(limits *limit.Tenants, ops []quipu.Op, results []quipu.Result, quoted bool) []byte {
+func encodeResults(limits *limit.Tenants, ops []store.Op, results []store.Result, quoted bool) []byte {
 	const typicalResultBytes = 128
 	out := append(make([]byte, 0, typicalResultBytes*len(results)+len("[]")), '[')
 	for i := range results {
@@ -26,7 +27,7 @@ func encodeResults(limits *limit.Tenants, ops []quipu.Op, results []quipu.Result
 	return append(out, ']', '\n')
 }
 
-func appendResult(out []byte, limits *limit.Tenants, op *quipu.Op, r *quipu.Result, quoted bool) []byte {
+func appendResult(out []byte, limits *limit.Tenants, op *store.Op, r *store.Result, quoted bool) []byte {
 	resp := newWriteResponse(op, r)
 	out = append(out, `{"outcome":"`...)
 	out = append(out, r.Outcome().String()...)

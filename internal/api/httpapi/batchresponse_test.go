@@ -7,12 +7,13 @@ import (
 
 	"github.com/go-json-experiment/json"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
+	"github.com/quipudb/quipu/internal/store"
 	"github.com/quipudb/quipu/internal/wire"
 )
 
 // newResultJSON converts a result to the struct whose encoding encodeResults must reproduce.
-func newResultJSON(op *quipu.Op, r *quipu.Result) wire.Result {
+func newResultJSON(op *store.Op, r *store.Result) wire.Result {
 	resp := newWriteResponse(op, r)
 	out := wire.Result{
 		Outcome: r.Outcome().String(), Value: resp.Value, Applied: resp.Applied, Revision: resp.Revision, Replayed: resp.Replayed,
@@ -40,15 +41,15 @@ func TestEncodeResults(t *testing.T) {
 		}
 	}
 	for range 3000 {
-		ops := make([]quipu.Op, random.IntN(5))
-		var results []quipu.Result
+		ops := make([]store.Op, random.IntN(5))
+		var results []store.Result
 		rows := make([]wire.Result, len(ops))
 		for i := range ops {
 			ops[i].Kind = wire.BatchKinds[random.IntN(len(wire.BatchKinds))]
-			r := quipu.Result{
-				Replayed: random.IntN(2) == 0, Existed: random.IntN(2) == 0, Changed: random.IntN(2) == 0, Kind: quipu.NameKind(random.IntN(4)),
-				Value: quipu.Decimal{Whole: number(), Fraction: fractions[random.IntN(len(fractions))]},
-				Old:   quipu.Decimal{Whole: number(), Fraction: fractions[random.IntN(len(fractions))]}, MemberExisted: random.IntN(2) == 0,
+			r := store.Result{
+				Replayed: random.IntN(2) == 0, Existed: random.IntN(2) == 0, Changed: random.IntN(2) == 0, Kind: store.NameKind(random.IntN(4)),
+				Value: quipu.NewDecimal(number(), fractions[random.IntN(len(fractions))]),
+				Old:   quipu.NewDecimal(number(), fractions[random.IntN(len(fractions))]), MemberExisted: random.IntN(2) == 0,
 				Revision: random.Uint64(), ExpireAt: number(), Now: number(),
 			}
 			if random.IntN(2) == 0 {

@@ -5,7 +5,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/auth"
 	"github.com/quipudb/quipu/internal/pool"
 	"github.com/quipudb/quipu/internal/store"
@@ -18,7 +18,7 @@ func authorize(ctx context.Context, rule auth.Rule, tenant string) error {
 }
 
 // authorizeOps is like authorize for a list of operations. One forbidden operation rejects them all.
-func authorizeOps(ctx context.Context, ops []quipu.Op) error {
+func authorizeOps(ctx context.Context, ops []store.Op) error {
 	a := currentAccess(ctx)
 	for i := range ops {
 		if err := a.require(auth.RuleFor(ops[i].Kind), ops[i].Tenant); err != nil {
@@ -57,7 +57,7 @@ type checkedBackend struct {
 
 func newCheckedBackend(b Backend) Backend { return checkedBackend{checkedReader{b}, b} }
 
-func (b checkedBackend) Do(ctx context.Context, ops []quipu.Op, groups []store.Group, results []quipu.Result) {
+func (b checkedBackend) Do(ctx context.Context, ops []store.Op, groups []store.Group, results []store.Result) {
 	if err := authorizeOps(ctx, ops); err != nil {
 		store.FailAll(results, err)
 		return
@@ -65,11 +65,11 @@ func (b checkedBackend) Do(ctx context.Context, ops []quipu.Op, groups []store.G
 	b.backend.Do(ctx, ops, groups, results)
 }
 
-func (b checkedBackend) Call(ctx context.Context, ops []quipu.Op) ([]quipu.Result, []string) {
+func (b checkedBackend) Call(ctx context.Context, ops []store.Op) ([]store.Result, []string) {
 	a := currentAccess(ctx)
 	for i := range ops {
 		if err := a.require(auth.TenantWrite, ops[i].Tenant); err != nil {
-			results := make([]quipu.Result, len(ops))
+			results := make([]store.Result, len(ops))
 			store.FailAll(results, err)
 			return results, make([]string, len(ops))
 		}
@@ -88,9 +88,9 @@ func (b checkedBackend) Stale() (store.Reader, time.Duration) {
 type checkedReader struct{ reader store.Reader }
 
 // TryRead always fails, because it has no context to identify the caller.
-func (checkedReader) TryRead([]quipu.Op, []quipu.Result) bool { return false }
+func (checkedReader) TryRead([]store.Op, []store.Result) bool { return false }
 
-func (r checkedReader) Read(ctx context.Context, ops []quipu.Op, results []quipu.Result) error {
+func (r checkedReader) Read(ctx context.Context, ops []store.Op, results []store.Result) error {
 	if err := authorizeOps(ctx, ops); err != nil {
 		return err
 	}

@@ -11,8 +11,7 @@ import (
 
 	"github.com/danielgtaylor/huma/v2"
 
-	"github.com/quipudb/quipu"
-	"github.com/quipudb/quipu/client"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/auth"
 	"github.com/quipudb/quipu/internal/store"
 	"github.com/quipudb/quipu/internal/wire"
@@ -30,7 +29,7 @@ type Cluster interface {
 	// TransferTo makes a node the leader, and waits for the transfer to complete.
 	TransferTo(ctx context.Context, node string) error
 	// Clock compares log time with the wall clocks.
-	Clock() (client.Clock, error)
+	Clock() (wire.Clock, error)
 	// ResetClock sets log time to the wall clocks, and waits for the change to take effect.
 	ResetClock(ctx context.Context) error
 	// Backup writes a backup that includes every write acknowledged before the call. after lists the IDs of earlier backups.
@@ -90,13 +89,13 @@ func (a clusterAPI) routes() []route {
 		{
 			method: "GET", path: "/v1/clock", id: "getClock", tag: "cluster", rule: auth.Monitor,
 			summary: "Compare log time with the wall clock.",
-			handler: a.handleClock, response: client.Clock{},
+			handler: a.handleClock, response: wire.Clock{},
 			errorStatuses: []int{http.StatusConflict},
 		},
 		{
 			method: "POST", path: "/v1/clock/reset", id: "resetClock", tag: "cluster", rule: auth.ClusterAdmin,
 			summary: "Set log time to the wall clock. Moving it forward expires data.",
-			handler: a.handleResetClock, response: client.Clock{},
+			handler: a.handleResetClock, response: wire.Clock{},
 			errorStatuses: []int{http.StatusConflict},
 		},
 		{
@@ -135,7 +134,7 @@ func (a clusterAPI) handleBackup(w http.ResponseWriter, r *http.Request) error {
 		panic(http.ErrAbortHandler)
 	}
 	if rolledBack, ok := errors.AsType[RolledBackError](err); ok {
-		p := statusProblem(http.StatusConflict, wire.ProblemRejected, err.Error())
+		p := statusProblem(http.StatusConflict, quipu.ProblemRejected, err.Error())
 		p.Backup = rolledBack.BackupID
 		return p
 	}

@@ -11,7 +11,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/store"
 )
 
@@ -25,7 +25,7 @@ type queuedBackend struct {
 // queuedCapacity is the number of requests per second that a queuedBackend commits for a tenant.
 const queuedCapacity = 100
 
-func (b queuedBackend) Do(ctx context.Context, ops []quipu.Op, _ []store.Group, results []quipu.Result) {
+func (b queuedBackend) Do(ctx context.Context, ops []store.Op, _ []store.Group, results []store.Result) {
 	select {
 	case b.turns[ops[0].Tenant] <- struct{}{}:
 		time.Sleep(time.Second / queuedCapacity)

@@ -6,8 +6,9 @@ import (
 	"sync"
 	"time"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/auth"
+	"github.com/quipudb/quipu/internal/store"
 )
 
 // decodeGate limits the number of goroutines that decode large batches, and shares that capacity between
@@ -52,7 +53,7 @@ var errDecodeBacklog = &quipu.Error{
 
 // pace must be called after op, the operation at index i, has been decoded. If the request's turn has
 // ended, it waits for the next turn.
-func (t *decodeTicket) pace(ctx context.Context, i int, op *quipu.Op) error {
+func (t *decodeTicket) pace(ctx context.Context, i int, op *store.Op) error {
 	if i == 0 || i%decodeSlice != 0 {
 		return nil
 	}

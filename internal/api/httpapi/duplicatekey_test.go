@@ -7,9 +7,9 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/pool"
-	"github.com/quipudb/quipu/internal/wire"
+	"github.com/quipudb/quipu/internal/store"
 )
 
 // postBatch sends a batch and returns one word per result: the value, the value followed by "r" for a
@@ -33,7 +33,7 @@ func postBatch(t testing.TB, h http.Handler, atomic bool, headerKey string, ops 
 	for i, r := range results {
 		switch {
 		case r.Error != nil:
-			words[i] = strings.TrimPrefix(r.Error.Type, wire.ProblemPrefix)
+			words[i] = strings.TrimPrefix(r.Error.Type, quipu.ProblemPrefix)
 		case r.Replayed:
 			words[i] = fmt.Sprint(r.Value, "r")
 		default:
@@ -55,7 +55,7 @@ const getUsage = `{"op":"get","name":"usage"}`
 
 // TestDuplicateKeys checks batches that repeat a request ID, and retries of those batches.
 func TestDuplicateKeys(t *testing.T) {
-	uuid := quipu.NewIDSource(nil).Next().String()
+	uuid := store.NewIDSource(nil).Next().String()
 	event, unkeyed := addOp(7, "k"), addOp(7, "")
 	for _, row := range []struct {
 		name, headerKey string

@@ -14,12 +14,11 @@ import (
 	"github.com/go-json-experiment/json"
 	"github.com/go-json-experiment/json/jsontext"
 
-	"github.com/quipudb/quipu"
-	"github.com/quipudb/quipu/client"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/metering"
 	"github.com/quipudb/quipu/internal/metering/usage"
-	"github.com/quipudb/quipu/internal/naming"
+	"github.com/quipudb/quipu/internal/store"
 	"github.com/quipudb/quipu/internal/wire"
 )
 
@@ -38,15 +37,15 @@ type eventJSON struct {
 }
 
 type eventsResponseJSON struct {
-	Accepted   int                  `json:"accepted" doc:"Number of events that this request counted."`
-	Duplicates int                  `json:"duplicates" doc:"Number of events that had already been counted."`
-	Rejected   int                  `json:"rejected"`
-	Results    []client.EventResult `json:"results" doc:"One result per event, in order."`
+	Accepted   int                 `json:"accepted" doc:"Number of events that this request counted."`
+	Duplicates int                 `json:"duplicates" doc:"Number of events that had already been counted."`
+	Rejected   int                 `json:"rejected"`
+	Results    []quipu.EventResult `json:"results" doc:"One result per event, in order."`
 }
 
 func (j *eventJSON) toEvent() (e usage.Event, err error) {
 	e = usage.Event{ID: j.ID, Subject: string(j.Subject), Item: string(j.Item)}
-	if !naming.IsValid(e.ID) {
+	if !quipu.IsValidName(e.ID) {
 		return e, quipu.Invalid("id", "must be 1 to %d bytes without control characters", quipu.MaxNameBytes)
 	}
 	if j.Time != "" {
@@ -78,22 +77,22 @@ func (j *eventJSON) toEvent() (e usage.Event, err error) {
 	case j.Value != nil:
 		e.Value = quipu.Decimal(*j.Value)
 	default:
-		e.Value.Whole = 1
+		e.Value = quipu.Int(1)
 	}
 	return e, nil
 }
 
 // ParseEvent decodes and validates one event, by the rules for the events of a request.
-func ParseEvent(data []byte) (client.Event, error) {
+func ParseEvent(data []byte) (quipu.Event, error) {
 	var j eventJSON
 	if err := unmarshal(data, &j); err != nil {
-		return client.Event{}, err
+		return quipu.Event{}, err
 	}
 	e, err := j.toEvent()
 	if err != nil {
-		return client.Event{}, err
+		return quipu.Event{}, err
 	}
-	event := client.Event{ID: e.ID, Name: j.Name, Labels: j.Labels, Subject: e.Subject, Value: (*quipu.Decimal)(j.Value), Item: e.Item}
+	event := quipu.Event{ID: e.ID, Name: j.Name, Labels: j.Labels, Subject: e.Subject, Value: (*quipu.Decimal)(j.Value), Item: e.Item}
 	if e.Time != nil {
 		event.Time = *e.Time
 	}
@@ -128,7 +127,7 @@ func (l *eventList) UnmarshalJSONFrom(d *jsontext.Decoder) error {
 }
 
 // parseEvents decodes and validates the body of a request. op represents each event at the decode gate.
-func parseEvents(ctx context.Context, gate *decodeGate, body []byte, op *quipu.Op) ([]usage.Event, error) {
+func parseEvents(ctx context.Context, gate *decodeGate, body []byte, op *store.Op) ([]usage.Event, error) {
 	ticket := decodeTicket{gate: gate}
 	defer ticket.release()
 	var request struct {
@@ -145,7 +144,7 @@ func parseEvents(ctx context.Context, gate *decodeGate, body []byte, op *quipu.O
 }
 
 func (a usageAPI) handlePostEvents(w http.ResponseWriter, r *http.Request) error {
-	op, err := opFromPath(r, quipu.KindAdd)
+	op, err := opFromPath(r, store.KindAdd)
 	if err != nil {
 		return err
 	}
@@ -157,7 +156,7 @@ func (a usageAPI) handlePostEvents(w http.ResponseWriter, r *http.Request) error
 	if err != nil {
 		if errors.Is(err, quipu.ErrInvalid) {
 			// The error can quote the body, which must not be logged.
-			a.rejected.record(op.Tenant, "", client.EventResult{Reason: reasonMalformed, Detail: "a whole request failed with status 400"})
+			a.rejected.record(op.Tenant, "", quipu.EventResult{Reason: reasonMalformed, Detail: "a whole request failed with status 400"})
 		}
 		return err
 	}
@@ -167,7 +166,7 @@ func (a usageAPI) handlePostEvents(w http.ResponseWriter, r *http.Request) error
 		return err
 	}
 	if a.limits.HasRateLimits() {
-		if err := a.admit(r, slices.Repeat([]quipu.Op{op}, len(events))...); err != nil {
+		if err := a.admit(r, slices.Repeat([]store.Op{op}, len(events))...); err != nil {
 			return err
 		}
 	}
@@ -177,9 +176,9 @@ func (a usageAPI) handlePostEvents(w http.ResponseWriter, r *http.Request) error
 	if err != nil {
 		return err
 	}
-	response := eventsResponseJSON{Results: make([]client.EventResult, len(statuses))}
+	response := eventsResponseJSON{Results: make([]quipu.EventResult, len(statuses))}
 	for i, status := range statuses {
-		response.Results[i].Status = client.EventStatus(status.String())
+		response.Results[i].Status = quipu.EventStatus(status.String())
 		switch status {
 		case usage.Accepted:
 			response.Accepted++
@@ -187,7 +186,7 @@ func (a usageAPI) handlePostEvents(w http.ResponseWriter, r *http.Request) error
 			response.Duplicates++
 		default:
 			response.Rejected++
-			response.Results[i] = client.EventResult{Status: client.EventRejected, Reason: status.String(), Detail: a.rejectionDetail(status)}
+			response.Results[i] = quipu.EventResult{Status: quipu.EventRejected, Reason: status.String(), Detail: a.rejectionDetail(status)}
 			a.rejected.record(op.Tenant, events[i].Series, response.Results[i])
 		}
 	}
@@ -234,7 +233,7 @@ func newRejectedEvents(logger *slog.Logger) *rejectedEvents {
 }
 
 // record counts a rejection, and may log it. The log omits the subject and the ID, because an erasure cannot reach it.
-func (r *rejectedEvents) record(tenant, series string, result client.EventResult) {
+func (r *rejectedEvents) record(tenant, series string, result quipu.EventResult) {
 	r.counts[result.Reason].Add(1)
 	if r.logLimiter.Allow(time.Now(), tenant, result.Reason) {
 		name, _, _ := strings.Cut(series, "{")

@@ -8,7 +8,7 @@ import (
 	"strconv"
 	"time"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/store"
 	"github.com/quipudb/quipu/internal/wire"
@@ -24,7 +24,7 @@ type executor struct {
 }
 
 // admit charges ops to their tenants' rate limits.
-func (e *executor) admit(r *http.Request, ops ...quipu.Op) error {
+func (e *executor) admit(r *http.Request, ops ...store.Op) error {
 	if !e.limits.HasRateLimits() {
 		return nil
 	}
@@ -36,7 +36,7 @@ func (e *executor) admit(r *http.Request, ops ...quipu.Op) error {
 }
 
 // serveTenant admits a request as one operation of the given kind. It then calls serve with the deadline and the tenant.
-func (e *executor) serveTenant(r *http.Request, kind quipu.Kind, serve func(context.Context, string) error) error {
+func (e *executor) serveTenant(r *http.Request, kind store.Kind, serve func(context.Context, string) error) error {
 	op, err := opFromPath(r, kind)
 	if err != nil {
 		return err
@@ -50,16 +50,16 @@ func (e *executor) serveTenant(r *http.Request, kind quipu.Kind, serve func(cont
 }
 
 // commit executes ops, which must have been admitted, and returns their results.
-func (e *executor) commit(r *http.Request, ops []quipu.Op, groups []store.Group) []quipu.Result {
+func (e *executor) commit(r *http.Request, ops []store.Op, groups []store.Group) []store.Result {
 	ctx, cancel := context.WithTimeout(r.Context(), e.deadline)
 	defer cancel()
-	results := make([]quipu.Result, len(ops))
+	results := make([]store.Result, len(ops))
 	e.backend.Do(ctx, ops, groups, results)
 	return results
 }
 
 // write admits and commits writes. It fails unless all of them succeed. If only some do, the outcome is unknown.
-func (e *executor) write(r *http.Request, ops []quipu.Op, groups []store.Group) ([]quipu.Result, error) {
+func (e *executor) write(r *http.Request, ops []store.Op, groups []store.Group) ([]store.Result, error) {
 	if err := e.admit(r, ops...); err != nil {
 		return nil, err
 	}
@@ -68,7 +68,7 @@ func (e *executor) write(r *http.Request, ops []quipu.Op, groups []store.Group) 
 	if i < 0 {
 		return results, nil
 	}
-	if !slices.ContainsFunc(results, func(r quipu.Result) bool { return r.Code == quipu.CodeOK }) {
+	if !slices.ContainsFunc(results, func(r store.Result) bool { return r.Code == quipu.CodeOK }) {
 		return nil, resultProblem(e.limits, &ops[i], &results[i])
 	}
 	advice := "it is safe to retry"
@@ -82,7 +82,7 @@ func (e *executor) write(r *http.Request, ops []quipu.Op, groups []store.Group) 
 // primaryFailure returns the index of the result that best explains a failed batch, or -1 if all
 // operations succeeded. An unknown outcome takes precedence, since it leaves the entire batch in
 // doubt. CodeAborted comes last, since it is only a consequence of another failure.
-func primaryFailure(results []quipu.Result) int {
+func primaryFailure(results []store.Result) int {
 	primary := -1
 	for i := range results {
 		switch code := results[i].Code; {
@@ -99,7 +99,7 @@ func primaryFailure(results []quipu.Result) int {
 // setIdempotencyHeaders reports whether an applied request was a replay, and how long its ID is
 // retained. An ID without a timestamp is retained from its first use. That time is unknown during a
 // replay, so Idempotency-Expires is then omitted.
-func (e *executor) setIdempotencyHeaders(w http.ResponseWriter, id quipu.RequestID, replayed bool) {
+func (e *executor) setIdempotencyHeaders(w http.ResponseWriter, id store.RequestID, replayed bool) {
 	if replayed {
 		w.Header().Set("Idempotency-Replayed", "true")
 	}
@@ -132,12 +132,12 @@ func (e *executor) withReader(w http.ResponseWriter, r *http.Request, read func(
 }
 
 // read admits and executes one read operation.
-func (e *executor) read(w http.ResponseWriter, r *http.Request, op quipu.Op) (*quipu.Result, wire.Stale, error) {
+func (e *executor) read(w http.ResponseWriter, r *http.Request, op store.Op) (*store.Result, wire.Stale, error) {
 	if err := e.admit(r, op); err != nil {
 		return nil, wire.Stale{}, err
 	}
-	results := make([]quipu.Result, 1)
-	age, err := e.withReader(w, r, func(ctx context.Context, reader store.Reader) error { return reader.Read(ctx, []quipu.Op{op}, results) })
+	results := make([]store.Result, 1)
+	age, err := e.withReader(w, r, func(ctx context.Context, reader store.Reader) error { return reader.Read(ctx, []store.Op{op}, results) })
 	if err == nil && results[0].Code != quipu.CodeOK {
 		p := resultProblem(e.limits, &op, &results[0])
 		p.Stale = age

@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"runtime/debug"
 
-	"github.com/quipudb/quipu"
 	"github.com/quipudb/quipu/internal/store"
 )
 
@@ -30,17 +29,17 @@ type failStopBackend struct {
 	*failStop
 }
 
-func (f failStopBackend) Do(ctx context.Context, ops []quipu.Op, groups []store.Group, results []quipu.Result) {
+func (f failStopBackend) Do(ctx context.Context, ops []store.Op, groups []store.Group, results []store.Result) {
 	defer f.crashOnPanic()
 	f.Backend.Do(ctx, ops, groups, results)
 }
 
-func (f failStopBackend) Call(ctx context.Context, ops []quipu.Op) ([]quipu.Result, []string) {
+func (f failStopBackend) Call(ctx context.Context, ops []store.Op) ([]store.Result, []string) {
 	defer f.crashOnPanic()
 	return f.Backend.Call(ctx, ops)
 }
 
-func (f failStopBackend) Read(ctx context.Context, ops []quipu.Op, results []quipu.Result) error {
+func (f failStopBackend) Read(ctx context.Context, ops []store.Op, results []store.Result) error {
 	defer f.crashOnPanic()
 	return f.Backend.Read(ctx, ops, results)
 }

@@ -9,10 +9,11 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/naming"
 	"github.com/quipudb/quipu/internal/pool"
+	"github.com/quipudb/quipu/internal/store"
 	"github.com/quipudb/quipu/internal/testutil/memstore"
 	"github.com/quipudb/quipu/internal/wire"
 )
@@ -171,7 +172,7 @@ func TestRoutes(t *testing.T) {
 // and malformed IDs are rejected.
 func TestIdempotency(t *testing.T) {
 	h := newTestHandler(t)
-	id := quipu.NewIDSource(nil).Next().String()
+	id := store.NewIDSource(nil).Next().String()
 	add := func(path, body string) (int, string, http.Header) {
 		return doRequest(h, "POST", path, body, "Idempotency-Key", id)
 	}
@@ -228,7 +229,7 @@ func TestStatuses(t *testing.T) {
 		quipu.CodeBusy: 429, quipu.CodeNotReady: 503, quipu.CodeDiskFull: 507, quipu.CodeUnknown: 504,
 	} {
 		p := newProblem(&quipu.Error{Code: code})
-		if int(p.Status) != want || p.Type != wire.ProblemPrefix+code.String() ||
+		if int(p.Status) != want || p.Type != quipu.ProblemPrefix+code.String() ||
 			p.Outcome != code.Outcome().String() || p.Retryable != code.Retryable() {
 			t.Errorf("%v: got %+v, want status %d and the code's type, outcome and retryability", code, p, want)
 		}
@@ -240,7 +241,7 @@ func FuzzBatch(f *testing.F) {
 	f.Add([]byte(`[{"op":"add","name":"x","delta":2,"key":"k"}]`), false)
 	f.Add([]byte(`[{"op":"add","name":"\u0001x","delta":-2.5e-1,"lower":-0.5,"upper":1e3,"integerOnly":true,"expireAtMs":1}]`), true)
 	f.Fuzz(func(t *testing.T, body []byte, allowHidden bool) {
-		ops, err := parseBatch(context.Background(), newTestGate(), body, quipu.RequestID{}, allowHidden)
+		ops, err := parseBatch(context.Background(), newTestGate(), body, store.RequestID{}, allowHidden)
 		if err != nil {
 			return
 		}

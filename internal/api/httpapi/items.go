@@ -8,7 +8,7 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/pool"
 	"github.com/quipudb/quipu/internal/store"
 	"github.com/quipudb/quipu/internal/wire"
@@ -23,17 +23,17 @@ var (
 var errValueMissing = errors.New("item has no ID or no tenant")
 
 // parseItems decodes and validates the body of POST /items.
-func parseItems(ctx context.Context, gate *decodeGate, body []byte, id quipu.RequestID) ([]quipu.Op, error) {
+func parseItems(ctx context.Context, gate *decodeGate, body []byte, id store.RequestID) ([]store.Op, error) {
 	ticket := decodeTicket{gate: gate}
 	defer ticket.release()
-	var ops []quipu.Op
+	var ops []store.Op
 	err := decodeArray(body, "items", itemJSON{}, func(i int, item *itemJSON) error {
 		if item.ID == "" || item.Tenant == "" {
 			return errValueMissing
 		}
-		op := quipu.Op{Kind: quipu.KindAddItem, Tenant: item.Tenant, Name: quipu.DefaultItemSet, Member: item.ID}
+		op := store.Op{Kind: store.KindAddItem, Tenant: item.Tenant, Name: quipu.DefaultItemSet, Member: item.ID}
 		if !id.IsZero() {
-			op.Options = &quipu.Options{ID: id}
+			op.Options = &store.Options{ID: id}
 		}
 		ops = append(ops, op)
 		if err := wire.CheckReserved(op.Kind, op.Tenant); err != nil {
@@ -50,11 +50,11 @@ func parseItems(ctx context.Context, gate *decodeGate, body []byte, id quipu.Req
 // groupItems divides the operations of POST /items into as few atomic groups as the limits allow, and may
 // reorder ops by tenant. The groups depend only on the request, so a retry replays or applies each of them
 // as a whole.
-func groupItems(ops []quipu.Op, limits pool.AtomicLimits) []store.Group {
+func groupItems(ops []store.Op, limits pool.AtomicLimits) []store.Group {
 	if !limits.Sharded {
 		return []store.Group{{Count: len(ops), AllOrNothing: true}}
 	}
-	slices.SortStableFunc(ops, func(a, b quipu.Op) int { return strings.Compare(a.Tenant, b.Tenant) })
+	slices.SortStableFunc(ops, func(a, b store.Op) int { return strings.Compare(a.Tenant, b.Tenant) })
 	var groups []store.Group
 	space := 0 // left in the last group
 	for i := range ops {
@@ -95,7 +95,7 @@ func (a batchAPI) handlePostItems(w http.ResponseWriter, r *http.Request) error 
 }
 
 func (a batchAPI) handleCountTenantItems(w http.ResponseWriter, r *http.Request) error {
-	op := quipu.Op{Kind: quipu.KindCount, Tenant: r.PathValue("tenant"), Name: quipu.DefaultItemSet}
+	op := store.Op{Kind: store.KindCount, Tenant: r.PathValue("tenant"), Name: quipu.DefaultItemSet}
 	if err := op.Validate(); err != nil {
 		return err
 	}
@@ -103,7 +103,7 @@ func (a batchAPI) handleCountTenantItems(w http.ResponseWriter, r *http.Request)
 	if err != nil {
 		return err
 	}
-	return writeRawJSON(w, http.StatusOK, []byte(`{"count":`+strconv.FormatInt(res.Value.Whole, 10)+`}`))
+	return writeRawJSON(w, http.StatusOK, []byte(`{"count":`+strconv.FormatInt(res.Value.Floor(), 10)+`}`))
 }
 
 // itemJSON is one element of the body of POST /items. Unlike the /v1 routes, that route ignores the case

@@ -8,8 +8,7 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/quipudb/quipu"
-	"github.com/quipudb/quipu/client"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/auth"
 	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/naming"
@@ -22,7 +21,7 @@ const defaultPageSize = 100
 
 // parseListRequest parses the path and pagination parameters of a list request, and reserves the memory
 // for the page.
-func parseListRequest(r *http.Request, target store.ListTarget, kind quipu.NameKind) (store.ListRequest, error) {
+func parseListRequest(r *http.Request, target store.ListTarget, kind store.NameKind) (store.ListRequest, error) {
 	q := r.URL.Query()
 	req := store.ListRequest{
 		Target: target, Tenant: r.PathValue("tenant"), Name: r.PathValue("name"),
@@ -61,22 +60,22 @@ func parseListRequest(r *http.Request, target store.ListTarget, kind quipu.NameK
 }
 
 // listRoute returns a route that lists a tenant's names of the given kind, or the items or fields of one such name.
-func (a nameAPI) listRoute(target store.ListTarget, kind quipu.NameKind) route {
+func (a nameAPI) listRoute(target store.ListTarget, kind store.NameKind) route {
 	emptyPage := newListResponse(target, kind, store.ListPage{}, nil, wire.Stale{})
 	r := route{rule: auth.TenantRead, handler: a.handleList(target, kind), query: namesQuery, response: emptyPage}
 	if target == store.ListItems {
 		r.errorStatuses = []int{http.StatusConflict}
-	} else if kind != quipu.KindCounter {
+	} else if kind != store.KindCounter {
 		r.query = append(slices.Clone(namesQuery), membersParam)
 	}
 	return r
 }
 
-func (a nameAPI) handleList(target store.ListTarget, kind quipu.NameKind) handlerFunc {
+func (a nameAPI) handleList(target store.ListTarget, kind store.NameKind) handlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) error {
 		req, err := parseListRequest(r, target, kind)
 		// A page of a tenant's data counts as this one operation.
-		stat := quipu.Op{Kind: quipu.KindStat, Tenant: req.Tenant, Name: req.Name, Options: &quipu.Options{RequireKind: kind}}
+		stat := store.Op{Kind: store.KindStat, Tenant: req.Tenant, Name: req.Name, Options: &store.Options{RequireKind: kind}}
 		switch {
 		case err != nil:
 		case target == store.ListNames:
@@ -108,15 +107,15 @@ func (a nameAPI) handleList(target store.ListTarget, kind quipu.NameKind) handle
 // Responses of the list routes.
 type (
 	countersJSON struct {
-		Counters []client.Counter `json:"counters"`
+		Counters []quipu.Counter `json:"counters"`
 		wire.Page
 	}
 	setsJSON struct {
-		Sets []client.ItemSet `json:"sets"`
+		Sets []quipu.ItemSet `json:"sets"`
 		wire.Page
 	}
 	hashesJSON struct {
-		Hashes []client.Hash `json:"hashes"`
+		Hashes []quipu.Hash `json:"hashes"`
 		wire.Page
 	}
 	itemsJSON struct {
@@ -124,7 +123,7 @@ type (
 		wire.Page
 	}
 	fieldsJSON struct {
-		Fields []client.Field `json:"fields"`
+		Fields []quipu.Field `json:"fields"`
 		wire.Page
 	}
 	tenantsJSON struct {
@@ -134,45 +133,45 @@ type (
 )
 
 func newListResponse(
-	target store.ListTarget, kind quipu.NameKind, page store.ListPage, members map[string]store.ListPage, age wire.Stale,
+	target store.ListTarget, kind store.NameKind, page store.ListPage, members map[string]store.ListPage, age wire.Stale,
 ) any {
 	rest := wire.Page{Stale: age}
 	if page.More {
 		rest.Cursor = base64.RawURLEncoding.EncodeToString([]byte(page.After))
 	}
 	name := func(e *store.ListEntry) string { return e.Name }
-	field := func(e *store.ListEntry) client.Field { return client.Field{Name: e.Name, Value: e.Value} }
-	counter := func(e *store.ListEntry) client.Counter {
-		c := client.Counter{Name: e.Name, Value: e.Value, Revision: e.Revision, TTLMs: ttl(e.ExpireAt, page.Now)}
+	field := func(e *store.ListEntry) quipu.Field { return quipu.Field{Name: e.Name, Value: e.Value} }
+	counter := func(e *store.ListEntry) quipu.Counter {
+		c := quipu.Counter{Name: e.Name, Value: e.Value, Revision: e.Revision, TTLMs: ttl(e.ExpireAt, page.Now)}
 		if naming.IsHidden(e.Name) {
 			c.ExpireAtMs = e.ExpireAt // a migration must copy it exactly
 		}
 		return c
 	}
-	set := func(e *store.ListEntry) client.ItemSet {
+	set := func(e *store.ListEntry) quipu.ItemSet {
 		c := counter(e)
-		return client.ItemSet{
-			Name: c.Name, Count: c.Value.Whole, Revision: c.Revision, TTLMs: c.TTLMs, ExpireAtMs: c.ExpireAtMs,
+		return quipu.ItemSet{
+			Name: c.Name, Count: c.Value.Floor(), Revision: c.Revision, TTLMs: c.TTLMs, ExpireAtMs: c.ExpireAtMs,
 			Items: convertEntries(members[e.Name], name),
 		}
 	}
-	hash := func(e *store.ListEntry) client.Hash {
+	hash := func(e *store.ListEntry) quipu.Hash {
 		c := counter(e)
-		return client.Hash{
-			Name: c.Name, Count: c.Value.Whole, Revision: c.Revision, TTLMs: c.TTLMs, ExpireAtMs: c.ExpireAtMs,
+		return quipu.Hash{
+			Name: c.Name, Count: c.Value.Floor(), Revision: c.Revision, TTLMs: c.TTLMs, ExpireAtMs: c.ExpireAtMs,
 			Fields: convertEntries(members[e.Name], field),
 		}
 	}
 	switch {
 	case target == store.ListTenants:
 		return tenantsJSON{convertEntries(page, name), rest}
-	case target == store.ListItems && kind == quipu.KindHash:
+	case target == store.ListItems && kind == store.KindHash:
 		return fieldsJSON{convertEntries(page, field), rest}
 	case target == store.ListItems:
 		return itemsJSON{convertEntries(page, name), rest}
-	case kind == quipu.KindHash:
+	case kind == store.KindHash:
 		return hashesJSON{convertEntries(page, hash), rest}
-	case kind == quipu.KindItems:
+	case kind == store.KindItems:
 		return setsJSON{convertEntries(page, set), rest}
 	default:
 		return countersJSON{convertEntries(page, counter), rest}

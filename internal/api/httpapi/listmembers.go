@@ -38,10 +38,10 @@ func listMembers(ctx context.Context, reader store.Reader, tenant string, names 
 	group.SetLimit(memberReaders)
 	total := 0
 	for i, e := range names.Entries {
-		if e.Value.Whole > maxMembersPerName {
+		if e.Value.Floor() > maxMembersPerName {
 			continue
 		}
-		req := store.ListRequest{Target: store.ListItems, Tenant: tenant, Name: e.Name, Kind: e.Kind, Limit: int(e.Value.Whole)}
+		req := store.ListRequest{Target: store.ListItems, Tenant: tenant, Name: e.Name, Kind: e.Kind, Limit: int(e.Value.Floor())}
 		total += req.Limit
 		if total > maxMembersPerPage {
 			names.Entries = names.Entries[:i]

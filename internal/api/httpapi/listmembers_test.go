@@ -7,7 +7,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/store"
 	"github.com/quipudb/quipu/internal/testutil/memstore"
 )
@@ -47,10 +47,10 @@ func TestListMembersOfGrownSet(t *testing.T) {
 	s := memstore.New(memstore.Config{})
 	var b store.Batch
 	for _, item := range []string{"a", "b"} {
-		b.Add(&quipu.Op{Kind: quipu.KindAddItem, Tenant: "t", Name: "s", Member: item}, store.Hash("t", "s"), false /* coalesce */)
+		b.Add(&store.Op{Kind: store.KindAddItem, Tenant: "t", Name: "s", Member: item}, store.Hash("t", "s"), false /* coalesce */)
 	}
 	s.Submit(&b, func(*store.Batch) {})
-	names := store.ListPage{Entries: []store.ListEntry{{Name: "s", Kind: quipu.KindItems, Value: quipu.Int(1)}}}
+	names := store.ListPage{Entries: []store.ListEntry{{Name: "s", Kind: store.KindItems, Value: quipu.Int(1)}}}
 	if members, err := listMembers(t.Context(), s, "t", &names); err != nil || len(members) != 0 {
 		t.Errorf("got %v, %v; want no members", members, err)
 	}

@@ -6,8 +6,7 @@ import (
 	"slices"
 	"strconv"
 
-	"github.com/quipudb/quipu"
-	"github.com/quipudb/quipu/client"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/auth"
 	"github.com/quipudb/quipu/internal/store"
 )
@@ -26,17 +25,17 @@ func (a nameAPI) counterRoutes() []route {
 	const counters, counter = tenantPath + "/counters", tenantPath + "/counters/{name}"
 	return tagged("counters",
 		endpoint("POST", counter+"/add", "addToCounter", "Add to a counter. A new counter starts at 0.",
-			writeRoute(a, quipu.KindAdd, (*addJSON).apply)),
+			writeRoute(a, store.KindAdd, (*addJSON).apply)),
 		endpoint("POST", counter+"/reset", "resetCounter", "Set a counter to 0 and return its previous value.",
-			writeRoute(a, quipu.KindReset, (*resetJSON).apply)),
+			writeRoute(a, store.KindReset, (*resetJSON).apply)),
 		endpoint("GET", counter, "getCounter", "Read a counter.",
-			a.readRoute(quipu.KindGet, counterResponseJSON{})),
+			a.readRoute(store.KindGet, counterResponseJSON{})),
 		endpoint("PUT", counter, "setCounter", "Set a counter.",
-			writeRoute(a, quipu.KindSet, (*putJSON).apply)),
+			writeRoute(a, store.KindSet, (*putJSON).apply)),
 		endpoint("DELETE", counter, "deleteCounter", "Delete a counter.",
-			a.deleteRoute(quipu.KindCounter)),
+			a.deleteRoute(store.KindCounter)),
 		endpoint("GET", counters, "listCounters", "List counters, sorted by name.",
-			a.listRoute(store.ListNames, quipu.KindCounter)),
+			a.listRoute(store.ListNames, store.KindCounter)),
 	)
 }
 
@@ -44,21 +43,21 @@ func (a nameAPI) itemSetRoutes() []route {
 	const sets, set = tenantPath + "/sets", tenantPath + "/sets/{name}"
 	return tagged("sets",
 		endpoint("GET", sets, "listSets", "List sets, sorted by name.",
-			a.listRoute(store.ListNames, quipu.KindItems)),
+			a.listRoute(store.ListNames, store.KindItems)),
 		endpoint("GET", set+"/items", "listItems", "List the items of a set in sorted order.",
-			a.listRoute(store.ListItems, quipu.KindItems)),
+			a.listRoute(store.ListItems, store.KindItems)),
 		endpoint("POST", set+"/items", "addItems", "Atomically add items to a set (up to 512 KiB with a table store). Duplicates count once.",
 			route{rule: auth.TenantWrite, handler: a.handleAddItems, request: addItemsJSON{}, response: addItemsResponseJSON{}, writes: true}),
 		endpoint("PUT", set+"/items/{item}", "addItem", "Add one item.",
-			writeRoute(a, quipu.KindAddItem, noBody)),
+			writeRoute(a, store.KindAddItem, noBody)),
 		endpoint("DELETE", set+"/items/{item}", "removeItem", "Remove one item.",
-			writeRoute(a, quipu.KindRemoveItem, noBody)),
+			writeRoute(a, store.KindRemoveItem, noBody)),
 		endpoint("GET", set+"/items/{item}", "hasItem", "Check whether an item is in the set.",
-			a.readRoute(quipu.KindHasItem, memberJSON{})),
+			a.readRoute(store.KindHasItem, memberJSON{})),
 		endpoint("GET", set+"/count", "countItems", "Count a set's distinct items.",
-			a.readRoute(quipu.KindCount, countJSON{})),
+			a.readRoute(store.KindCount, countJSON{})),
 		endpoint("DELETE", set, "deleteSet", "Delete a set.",
-			a.deleteRoute(quipu.KindItems)),
+			a.deleteRoute(store.KindItems)),
 	)
 }
 
@@ -67,26 +66,26 @@ func (a nameAPI) hashRoutes() []route {
 	const field = hash + "/fields/{field}"
 	return tagged("hashes",
 		endpoint("GET", hashes, "listHashes", "List hashes with their numbers of fields, sorted by name.",
-			a.listRoute(store.ListNames, quipu.KindHash)),
+			a.listRoute(store.ListNames, store.KindHash)),
 		endpoint("GET", hash+"/fields", "listFields", "List the fields of a hash with their values, sorted by name.",
-			a.listRoute(store.ListItems, quipu.KindHash)),
+			a.listRoute(store.ListItems, store.KindHash)),
 		endpoint("POST", field+"/add", "addToField", "Add to a field. A new field starts at 0.",
-			writeRoute(a, quipu.KindAddField, (*addFieldJSON).apply)),
+			writeRoute(a, store.KindAddField, (*addFieldJSON).apply)),
 		endpoint("GET", field, "getField", "Read a field.",
-			a.readRoute(quipu.KindGetField, fieldResponseJSON{})),
+			a.readRoute(store.KindGetField, fieldResponseJSON{})),
 		endpoint("PUT", field, "setField", "Set a field.",
-			writeRoute(a, quipu.KindSetField, (*putFieldJSON).apply)),
+			writeRoute(a, store.KindSetField, (*putFieldJSON).apply)),
 		endpoint("DELETE", field, "removeField", "Remove a field. Removing the last field deletes the hash.",
-			writeRoute(a, quipu.KindRemoveField, noBody)),
+			writeRoute(a, store.KindRemoveField, noBody)),
 		endpoint("DELETE", hash, "deleteHash", "Delete a hash.",
-			a.deleteRoute(quipu.KindHash)),
+			a.deleteRoute(store.KindHash)),
 	)
 }
 
 func (a nameAPI) tenantRoutes() []route {
 	return tagged("tenants",
 		endpoint("GET", "/v1/tenants", "listTenants", "List tenants.",
-			route{rule: auth.AnyToken, handler: a.handleList(store.ListTenants, quipu.KindNone), query: pageQuery, response: tenantsJSON{}}),
+			route{rule: auth.AnyToken, handler: a.handleList(store.ListTenants, store.KindNone), query: pageQuery, response: tenantsJSON{}}),
 		endpoint("DELETE", tenantPath, "dropTenant", "Delete all data of a tenant, including its usage history, quotas and time zone.",
 			route{rule: auth.TenantAdmin, handler: a.handleDropTenant, response: writeResponseJSON{}, writes: true, noPreconditions: true}),
 	)
@@ -107,10 +106,10 @@ func tagged(tag string, routes ...route) []route {
 }
 
 // writeRoute returns a route for handleWrite.
-func writeRoute[Body any](a nameAPI, kind quipu.Kind, apply func(*Body, *quipu.Op) error) route {
+func writeRoute[Body any](a nameAPI, kind store.Kind, apply func(*Body, *store.Op) error) route {
 	r := route{
 		rule: auth.TenantWrite, handler: handleWrite(a, kind, apply), response: writeResponseJSON{},
-		writes: true, etag: kind != quipu.KindDelete,
+		writes: true, etag: kind != store.KindDelete,
 	}
 	if reflect.TypeFor[Body]().NumField() > 0 {
 		r.request = *new(Body)
@@ -119,27 +118,27 @@ func writeRoute[Body any](a nameAPI, kind quipu.Kind, apply func(*Body, *quipu.O
 }
 
 // deleteRoute returns a route that deletes a name only if it has the given kind.
-func (a nameAPI) deleteRoute(kind quipu.NameKind) route {
-	return writeRoute(a, quipu.KindDelete, func(_ *struct{}, op *quipu.Op) error {
+func (a nameAPI) deleteRoute(kind store.NameKind) route {
+	return writeRoute(a, store.KindDelete, func(_ *struct{}, op *store.Op) error {
 		op.Options.RequireKind = kind
 		return nil
 	})
 }
 
 // readRoute returns a route for handleRead.
-func (a nameAPI) readRoute(kind quipu.Kind, response any) route {
+func (a nameAPI) readRoute(kind store.Kind, response any) route {
 	r := route{
 		rule: auth.TenantRead, handler: a.handleRead(kind), query: readQuery, response: response,
-		etag: kind == quipu.KindGet || kind == quipu.KindGetField, errorStatuses: []int{http.StatusConflict},
+		etag: kind == store.KindGet || kind == store.KindGetField, errorStatuses: []int{http.StatusConflict},
 	}
-	if kind != quipu.KindCount {
+	if kind != store.KindCount {
 		r.errorStatuses = append(r.errorStatuses, http.StatusNotFound)
 	}
 	return r
 }
 
 // handleWrite returns the handler for one write operation. apply completes the operation from the request body.
-func handleWrite[Body any](a nameAPI, kind quipu.Kind, apply func(*Body, *quipu.Op) error) handlerFunc {
+func handleWrite[Body any](a nameAPI, kind store.Kind, apply func(*Body, *store.Op) error) handlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) error {
 		body := new(Body)
 		op, err := parseWrite(w, r, kind, body)
@@ -153,31 +152,31 @@ func handleWrite[Body any](a nameAPI, kind quipu.Kind, apply func(*Body, *quipu.
 			return err
 		}
 		op.Options = nilIfZero(op.Options)
-		results, err := a.write(r, []quipu.Op{op}, nil)
+		results, err := a.write(r, []store.Op{op}, nil)
 		if err != nil {
 			return err
 		}
 		res := &results[0]
 		a.setIdempotencyHeaders(w, op.ID(), res.Replayed)
-		if res.Kind != quipu.KindNone {
+		if res.Kind != store.KindNone {
 			setETag(w, res.Revision)
 		}
 		return writeJSON(w, r, newWriteResponse(&op, res))
 	}
 }
 
-func newWriteResponse(op *quipu.Op, r *quipu.Result) writeResponseJSON {
+func newWriteResponse(op *store.Op, r *store.Result) writeResponseJSON {
 	resp := writeResponseJSON{Value: r.Value, Revision: r.Revision, Replayed: r.Replayed}
 	switch op.Kind {
-	case quipu.KindAdd, quipu.KindAddField:
+	case store.KindAdd, store.KindAddField:
 		resp.Applied = r.Delta()
-	case quipu.KindReset, quipu.KindSet, quipu.KindDelete, quipu.KindSetField, quipu.KindRemoveField:
+	case store.KindReset, store.KindSet, store.KindDelete, store.KindSetField, store.KindRemoveField:
 		resp.Old = &r.Old
 	}
 	switch op.Kind {
-	case quipu.KindAddItem, quipu.KindRemoveItem, quipu.KindRemoveField, quipu.KindExpire, quipu.KindReset, quipu.KindDelete:
+	case store.KindAddItem, store.KindRemoveItem, store.KindRemoveField, store.KindExpire, store.KindReset, store.KindDelete:
 		resp.Changed = &r.Changed
-	case quipu.KindAddField, quipu.KindSetField:
+	case store.KindAddField, store.KindSetField:
 		resp.Changed = new(r.Changed && !r.MemberExisted)
 	}
 	resp.TTLMs = ttl(r.ExpireAt, r.Now)
@@ -200,11 +199,11 @@ func (a nameAPI) handleDropTenant(w http.ResponseWriter, r *http.Request) error 
 	if a.allowFlush == nil || !a.allowFlush() {
 		return forbidden("deleting tenants is disabled on this node (--flush=off)")
 	}
-	return handleWrite(a, quipu.KindDropTenant, noBody)(w, r)
+	return handleWrite(a, store.KindDropTenant, noBody)(w, r)
 }
 
 // handleRead returns the handler for KindGet, KindGetField, KindHasItem or KindCount.
-func (a nameAPI) handleRead(kind quipu.Kind) handlerFunc {
+func (a nameAPI) handleRead(kind store.Kind) handlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) error {
 		op, err := opFromPath(r, kind)
 		if err != nil {
@@ -218,26 +217,26 @@ func (a nameAPI) handleRead(kind quipu.Kind) handlerFunc {
 			return err
 		}
 		switch kind {
-		case quipu.KindGet:
+		case store.KindGet:
 			if !res.Existed {
 				return notFound(age, "counter %q not found in tenant %q", op.Name, op.Tenant)
 			}
 			setETag(w, res.Revision)
-			counter := client.Counter{Name: op.Name, Value: res.Value, Revision: res.Revision, TTLMs: ttl(res.ExpireAt, res.Now)}
+			counter := quipu.Counter{Name: op.Name, Value: res.Value, Revision: res.Revision, TTLMs: ttl(res.ExpireAt, res.Now)}
 			return writeJSON(w, r, counterResponseJSON{counter, age})
-		case quipu.KindGetField:
+		case store.KindGetField:
 			if !res.MemberExisted {
 				return notFound(age, "field %q not found in hash %q of tenant %q", op.Member, op.Name, op.Tenant)
 			}
 			setETag(w, res.Revision)
-			return writeJSON(w, r, fieldResponseJSON{client.Field{Name: op.Member, Value: res.Value}, age})
-		case quipu.KindHasItem:
+			return writeJSON(w, r, fieldResponseJSON{quipu.Field{Name: op.Member, Value: res.Value}, age})
+		case store.KindHasItem:
 			if !res.MemberExisted {
 				return notFound(age, "item %q not found in set %q of tenant %q", op.Member, op.Name, op.Tenant)
 			}
 			return writeJSON(w, r, memberJSON{true, age})
 		default:
-			return writeJSON(w, r, countJSON{res.Value.Whole, age})
+			return writeJSON(w, r, countJSON{res.Value.Floor(), age})
 		}
 	}
 }
@@ -245,18 +244,18 @@ func (a nameAPI) handleRead(kind quipu.Kind) handlerFunc {
 // handleAddItems atomically adds several items to one set.
 func (a nameAPI) handleAddItems(w http.ResponseWriter, r *http.Request) error {
 	var body addItemsJSON
-	base, err := parseWrite(w, r, quipu.KindAddItem, &body)
+	base, err := parseWrite(w, r, store.KindAddItem, &body)
 	if err != nil {
 		return err
 	}
 	if len(body.Items) == 0 {
 		return quipu.Invalid("items", "is empty")
 	}
-	ops := slices.Repeat([]quipu.Op{base}, len(body.Items))
+	ops := slices.Repeat([]store.Op{base}, len(body.Items))
 	for i, item := range body.Items {
 		options := *base.Options
 		if i > 0 {
-			options.If = quipu.Precondition{} // check only once: the first add may change the revision
+			options.If = store.Precondition{} // check only once: the first add may change the revision
 		}
 		ops[i].Member, ops[i].Options = item, nilIfZero(&options)
 		if err := ops[i].Validate(); err != nil {
@@ -280,5 +279,5 @@ func (a nameAPI) handleAddItems(w http.ResponseWriter, r *http.Request) error {
 		replayed = replayed || results[i].Replayed
 	}
 	a.setIdempotencyHeaders(w, base.ID(), replayed)
-	return writeJSON(w, r, addItemsResponseJSON{added, results[len(results)-1].Value.Whole, replayed})
+	return writeJSON(w, r, addItemsResponseJSON{added, results[len(results)-1].Value.Floor(), replayed})
 }

@@ -5,7 +5,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/wire"
 )
 

@@ -11,8 +11,8 @@ import (
 
 	"github.com/danielgtaylor/huma/v2"
 
-	"github.com/quipudb/quipu"
 	"github.com/quipudb/quipu/internal/auth"
+	"github.com/quipudb/quipu/internal/store"
 	"github.com/quipudb/quipu/internal/wire"
 )
 
@@ -94,7 +94,7 @@ func (r *route) operation(registry huma.Registry) *huma.Operation {
 	}
 	statuses := r.errorStatuses
 	if r.writes {
-		key := matching(fmt.Sprintf(`^([!-~]{1,%d}|"[!-~]{1,%[1]d}")$`, quipu.MaxKeyBytes))
+		key := matching(fmt.Sprintf(`^([!-~]{1,%d}|"[!-~]{1,%[1]d}")$`, store.MaxKeyBytes))
 		key.Not = &huma.Schema{Enum: []any{`""`}}
 		op.Parameters = append(op.Parameters, headerParam("Idempotency-Key", key,
 			"Request ID: a UUIDv7, or 1 to 128 visible ASCII characters. Retries with the same ID are applied only once."))

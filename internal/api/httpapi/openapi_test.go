@@ -14,7 +14,6 @@ import (
 
 	"github.com/danielgtaylor/huma/v2"
 
-	"github.com/quipudb/quipu/client"
 	"github.com/quipudb/quipu/internal/metering/quota"
 	"github.com/quipudb/quipu/internal/pool"
 	"github.com/quipudb/quipu/internal/store"
@@ -147,7 +146,7 @@ func (c fakeCluster) TransferTo(ctx context.Context, node string) error {
 	return c.RemoveNode(ctx, node)
 }
 
-func (fakeCluster) Clock() (client.Clock, error) { return client.Clock{}, nil }
+func (fakeCluster) Clock() (wire.Clock, error) { return wire.Clock{}, nil }
 
 func (fakeCluster) ResetClock(context.Context) error { return nil }
 

@@ -9,10 +9,11 @@ import (
 	"github.com/danielgtaylor/huma/v2"
 	"github.com/klauspost/compress/gzip"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/auth"
 	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/metering/otlp"
+	"github.com/quipudb/quipu/internal/store"
 )
 
 const (
@@ -146,7 +147,7 @@ func (a otlpAPI) decodeOTLP(r *http.Request, tenant string, e otlp.Encoding, bod
 		if err := c.reserve(size); err != nil || size < smallBytes {
 			return err
 		}
-		return ticket.pace(r.Context(), decodeSlice, &quipu.Op{Kind: quipu.KindAdd, Tenant: tenant})
+		return ticket.pace(r.Context(), decodeSlice, &store.Op{Kind: store.KindAdd, Tenant: tenant})
 	})
 	if err != nil {
 		return nil, err

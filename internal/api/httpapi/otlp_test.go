@@ -17,7 +17,7 @@ import (
 	"google.golang.org/protobuf/encoding/protojson"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/auth/authtest"
 	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/store"
@@ -155,7 +155,7 @@ type failingWrites struct {
 	code quipu.Code
 }
 
-func (b failingWrites) Do(_ context.Context, _ []quipu.Op, _ []store.Group, results []quipu.Result) {
+func (b failingWrites) Do(_ context.Context, _ []store.Op, _ []store.Group, results []store.Result) {
 	for i := range results {
 		results[i].Code = b.code
 	}

@@ -10,8 +10,7 @@ import (
 
 	"github.com/go-json-experiment/json"
 
-	"github.com/quipudb/quipu"
-	"github.com/quipudb/quipu/client"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/store"
 	"github.com/quipudb/quipu/internal/wire"
@@ -38,9 +37,9 @@ func infallible(h http.HandlerFunc) handlerFunc {
 
 // problem is an error response. A handler returns one if a quipu.Error cannot describe the response.
 type problem struct {
-	wire.Problem
-	Quota       *client.QuotaStatus `json:"quota,omitempty"`       // the current period, if a quota denied the request
-	Reservation *client.Reservation `json:"reservation,omitempty"` // if it is closed
+	quipu.Problem
+	Quota       *quipu.QuotaStatus `json:"quota,omitempty"`       // the current period, if a quota denied the request
+	Reservation *quipu.Reservation `json:"reservation,omitempty"` // if it is closed
 	wire.Stale
 	retryAfter time.Duration // see setRetryAfter
 }
@@ -49,21 +48,21 @@ func (p *problem) Error() string { return p.Detail }
 
 // statusProblem returns a problem that has no quipu.Code. Nothing was applied, and a retry does not help.
 func statusProblem(status int, problemType, detail string) *problem {
-	return &problem{Problem: wire.Problem{
-		Type: problemType, Title: http.StatusText(status), Status: wire.StatusCode(status), Detail: detail, Outcome: quipu.NotApplied.String(),
+	return &problem{Problem: quipu.Problem{
+		Type: problemType, Title: http.StatusText(status), Status: quipu.StatusCode(status), Detail: detail, Outcome: quipu.NotApplied.String(),
 	}}
 }
 
 // notFound returns a problem with status 404. age is that of the read, if any, that found nothing.
 func notFound(age wire.Stale, format string, args ...any) error {
-	p := statusProblem(http.StatusNotFound, wire.ProblemNotFound, fmt.Sprintf(format, args...))
+	p := statusProblem(http.StatusNotFound, quipu.ProblemNotFound, fmt.Sprintf(format, args...))
 	p.Stale = age
 	return p
 }
 
 // unsupportedMedia returns a problem with status 415.
 func unsupportedMedia(format string, args ...any) error {
-	return statusProblem(http.StatusUnsupportedMediaType, wire.ProblemPrefix+quipu.CodeInvalid.String(), fmt.Sprintf(format, args...))
+	return statusProblem(http.StatusUnsupportedMediaType, quipu.ProblemPrefix+quipu.CodeInvalid.String(), fmt.Sprintf(format, args...))
 }
 
 // rateProblem converts the result of a rate limit check. It returns nil if err is nil.
@@ -120,27 +119,27 @@ func newProblem(err error) *problem {
 		return p
 	}
 	if errors.Is(err, ErrRejected) {
-		return statusProblem(http.StatusConflict, wire.ProblemRejected, err.Error())
+		return statusProblem(http.StatusConflict, quipu.ProblemRejected, err.Error())
 	}
 	e := store.AsError(err)
 	status := statusOf(e.Code)
 	if e == errBodyTimeout {
 		status = http.StatusRequestTimeout // a 5xx would make a load balancer blame the node for a slow client
 	}
-	p := statusProblem(status, wire.ProblemPrefix+e.Code.String(), e.Error())
+	p := statusProblem(status, quipu.ProblemPrefix+e.Code.String(), e.Error())
 	p.Field, p.Outcome, p.Retryable = e.Field, e.Outcome().String(), e.Retryable()
 	return p
 }
 
 // resultProblem describes a failed operation. If the name's state caused the failure, the problem
 // includes the revision (if the name exists) and the value of the counter or field.
-func resultProblem(limits *limit.Tenants, op *quipu.Op, r *quipu.Result) *problem {
+func resultProblem(limits *limit.Tenants, op *store.Op, r *store.Result) *problem {
 	p := newProblem(r.Err())
 	switch r.Code {
 	case quipu.CodeTooManyNames:
 		p.Detail = limits.TooManyNames(op.Tenant)
 	case quipu.CodeWrongKind, quipu.CodeOverflow, quipu.CodeOutOfBounds, quipu.CodePrecondition, quipu.CodeNotInteger:
-		if r.Kind == quipu.KindCounter || r.Kind == quipu.KindHash && op.Kind.Accepts(quipu.ArgField) || !r.Existed {
+		if r.Kind == store.KindCounter || r.Kind == store.KindHash && op.Kind.Accepts(store.ArgField) || !r.Existed {
 			p.Value = &r.Value
 		}
 		if r.Existed {

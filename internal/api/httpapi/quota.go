@@ -9,8 +9,7 @@ import (
 
 	"github.com/danielgtaylor/huma/v2"
 
-	"github.com/quipudb/quipu"
-	"github.com/quipudb/quipu/client"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/auth"
 	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/metering/quota"
@@ -45,19 +44,19 @@ func (a quotaAPI) routes() []route {
 		{
 			method: "POST", path: tenantPath + "/consume", id: "consume", tag: "quotas", rule: auth.TenantWrite,
 			summary: "Use an amount of each quota. If it exceeds the remainder of any, fail with 409 and change nothing.",
-			handler: a.handleConsume, request: consumeJSON{}, response: client.Consumption{},
+			handler: a.handleConsume, request: consumeJSON{}, response: quipu.Consumption{},
 			writes: true, noPreconditions: true,
 		},
 		{
 			method: "PUT", path: reservationPath, id: "reserve", tag: "quotas", rule: auth.TenantWrite,
 			summary: "Hold an amount of each quota, or fail like a consume. A retry succeeds only while the reservation is open.",
-			handler: a.handleReserve, request: reserveJSON{}, response: client.Reservation{},
+			handler: a.handleReserve, request: reserveJSON{}, response: quipu.Reservation{},
 			errorStatuses: []int{http.StatusConflict, http.StatusUnprocessableEntity},
 		},
 		{
 			method: "POST", path: reservationPath + "/settle", id: "settle", tag: "quotas", rule: auth.TenantWrite,
 			summary: "End a reservation, and count the real amount in its periods. The amount 0 cancels it. A retry changes nothing.",
-			handler: a.handleSettle, request: settleJSON{}, response: client.Reservation{},
+			handler: a.handleSettle, request: settleJSON{}, response: quipu.Reservation{},
 			errorStatuses: []int{http.StatusNotFound, http.StatusConflict},
 		},
 		{
@@ -68,7 +67,7 @@ func (a quotaAPI) routes() []route {
 		{
 			method: "PUT", path: tenantPath + "/quotas/{name}", id: "setQuotaUsage", tag: "quotas", rule: auth.TenantAdmin,
 			summary: "Set the usage of the current period. Reservations stay open.",
-			handler: a.handleSetQuotaUsage, query: []queryParameter{stepParam}, request: quotaUsageJSON{}, response: client.QuotaStatus{},
+			handler: a.handleSetQuotaUsage, query: []queryParameter{stepParam}, request: quotaUsageJSON{}, response: quipu.QuotaStatus{},
 			writes: true, noPreconditions: true, errorStatuses: []int{http.StatusNotFound, http.StatusPreconditionFailed},
 		},
 		{
@@ -80,7 +79,7 @@ func (a quotaAPI) routes() []route {
 		{
 			method: "GET", path: reservationPath, id: "getReservation", tag: "quotas", rule: auth.TenantRead,
 			summary: "Get a reservation and its quotas.",
-			handler: a.handleGetReservation, response: client.Reservation{}, errorStatuses: []int{http.StatusNotFound},
+			handler: a.handleGetReservation, response: quipu.Reservation{}, errorStatuses: []int{http.StatusNotFound},
 		},
 		{
 			method: "GET", path: tenantPath + "/reservations", id: "listReservations", tag: "quotas", rule: auth.TenantRead,
@@ -90,7 +89,7 @@ func (a quotaAPI) routes() []route {
 		{
 			method: "GET", path: tenantPath + "/quotas/{name}", id: "checkQuota", tag: "quotas", rule: auth.TenantRead,
 			summary: "Get the used, reserved and remaining amounts of the current period.",
-			handler: a.handleCheckQuota, response: client.QuotaStatus{}, errorStatuses: []int{http.StatusConflict},
+			handler: a.handleCheckQuota, response: quipu.QuotaStatus{}, errorStatuses: []int{http.StatusConflict},
 			query: []queryParameter{
 				stepParam,
 				{name: "limit", schema: numberFrom("minimum", -roundsToZero), required: true, description: "Maximum amount per period."},
@@ -114,17 +113,17 @@ func (a quotaAPI) routes() []route {
 // Bodies of listings.
 type (
 	quotasJSON struct {
-		Quotas []client.QuotaStatus `json:"quotas"`
+		Quotas []quipu.QuotaStatus `json:"quotas"`
 		wire.Page
 	}
 	reservationsJSON struct {
-		Reservations []client.OpenReservation `json:"reservations"`
+		Reservations []quipu.OpenReservation `json:"reservations"`
 		wire.Page
 	}
 )
 
 func (a quotaAPI) handleGetReservation(w http.ResponseWriter, r *http.Request) error {
-	return a.serveQuota(w, r, quipu.KindGet, func(ctx context.Context, tenant string) (any, error) {
+	return a.serveQuota(w, r, store.KindGet, func(ctx context.Context, tenant string) (any, error) {
 		return a.quotas.Reservation(ctx, tenant, r.PathValue("id"))
 	})
 }
@@ -147,7 +146,7 @@ func (a quotaAPI) handleCheckQuota(w http.ResponseWriter, r *http.Request) error
 	if query.Has("startDate") && fields.StartDate == "" {
 		return quipu.Invalid("startDate", "must not be empty; omit it or provide a value")
 	}
-	return a.serveQuota(w, r, quipu.KindGet, func(ctx context.Context, tenant string) (any, error) {
+	return a.serveQuota(w, r, store.KindGet, func(ctx context.Context, tenant string) (any, error) {
 		return a.quotas.Check(ctx, tenant, q)
 	})
 }
@@ -158,7 +157,7 @@ func numberParameter(r *http.Request, name string) (*wire.Number, error) {
 	if !query.Has(name) {
 		return nil, nil
 	}
-	d, err := quipu.ParseDecimal(query.Get(name))
+	d, err := quipu.RoundDecimal(query.Get(name))
 	if err != nil {
 		return nil, quipu.Invalid(name, "must be a decimal number of at most 128 characters, below 2^63, not %.64q", query.Get(name))
 	}
@@ -177,7 +176,7 @@ func parseMinShare(r *http.Request) (quipu.Decimal, error) {
 		return quipu.Decimal{}, nil
 	}
 	text := query.Get(minShareParam.name)
-	share, err := quipu.ParseDecimal(text)
+	share, err := quipu.RoundDecimal(text)
 	if err != nil || share.Sign() < 0 || share.Cmp(quipu.Int(1)) > 0 {
 		return share, quipu.Invalid(minShareParam.name, "must be a number from 0 to 1, such as 0.8, not %.64q", text)
 	}
@@ -185,7 +184,7 @@ func parseMinShare(r *http.Request) (quipu.Decimal, error) {
 }
 
 func (a quotaAPI) handleListQuotas(w http.ResponseWriter, r *http.Request) error {
-	req, err := parseListRequest(r, store.ListHiddenNames, quipu.KindNone)
+	req, err := parseListRequest(r, store.ListHiddenNames, store.KindNone)
 	if err != nil {
 		return err
 	}
@@ -200,18 +199,18 @@ func (a quotaAPI) handleListQuotas(w http.ResponseWriter, r *http.Request) error
 	if err := connOf(r).reserve(reads * quotaReadBytes); err != nil {
 		return err
 	}
-	return a.serveQuota(w, r, quipu.KindStat, func(ctx context.Context, _ string) (any, error) {
+	return a.serveQuota(w, r, store.KindStat, func(ctx context.Context, _ string) (any, error) {
 		quotas, next, err := a.quotas.ListByShare(ctx, req, minShare)
 		return quotasJSON{quotas, pageBefore(next)}, err
 	})
 }
 
 func (a quotaAPI) handleListReservations(w http.ResponseWriter, r *http.Request) error {
-	req, err := parseListRequest(r, store.ListHiddenNames, quipu.KindNone)
+	req, err := parseListRequest(r, store.ListHiddenNames, store.KindNone)
 	if err != nil {
 		return err
 	}
-	return a.serveQuota(w, r, quipu.KindStat, func(ctx context.Context, _ string) (any, error) {
+	return a.serveQuota(w, r, store.KindStat, func(ctx context.Context, _ string) (any, error) {
 		open, next, err := a.quotas.ListReservations(ctx, req)
 		return reservationsJSON{open, pageBefore(next)}, err
 	})
@@ -223,7 +222,7 @@ func pageBefore(next string) wire.Page {
 
 // serveQuota executes a read that counts as one operation of the given kind, and writes the response.
 func (a quotaAPI) serveQuota(
-	w http.ResponseWriter, r *http.Request, kind quipu.Kind, execute func(ctx context.Context, tenant string) (response any, err error),
+	w http.ResponseWriter, r *http.Request, kind store.Kind, execute func(ctx context.Context, tenant string) (response any, err error),
 ) error {
 	return a.serveTenant(r, kind, func(ctx context.Context, tenant string) error {
 		response, err := execute(ctx, tenant)
@@ -235,7 +234,7 @@ func (a quotaAPI) serveQuota(
 }
 
 // quotaProblem returns the response for err, with the quota or the reservation whose state has caused it, if any.
-func quotaProblem(err error, reservation *client.Reservation) *problem {
+func quotaProblem(err error, reservation *quipu.Reservation) *problem {
 	p := newProblem(err)
 	if denial, ok := errors.AsType[*quota.Denial](err); ok {
 		p.Quota = &denial.Status
@@ -254,7 +253,7 @@ func (a quotaAPI) handleScrapeQuotas(w http.ResponseWriter, r *http.Request) err
 	ctx, cancel := context.WithTimeout(r.Context(), max(limit.ScrapeDeadline, a.deadline))
 	defer cancel()
 	req := store.ListRequest{Tenant: r.PathValue("tenant"), Prefix: r.URL.Query().Get(prefixParam.name), Limit: limit.ListPage}
-	var all []client.QuotaStatus
+	var all []quipu.QuotaStatus
 	readPage := func(ctx context.Context, _ string) error {
 		quotas, next, err := a.quotas.ListByShare(ctx, req, minShare)
 		if err != nil {
@@ -271,7 +270,7 @@ func (a quotaAPI) handleScrapeQuotas(w http.ResponseWriter, r *http.Request) err
 		return err
 	}
 	for more := true; more; more = req.After != "" {
-		if err := a.serveTenant(r.WithContext(ctx), quipu.KindStat, readPage); err != nil {
+		if err := a.serveTenant(r.WithContext(ctx), store.KindStat, readPage); err != nil {
 			return err
 		}
 	}

@@ -9,11 +9,12 @@ import (
 	"testing"
 	"time"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/metering"
 	"github.com/quipudb/quipu/internal/metering/quota"
 	"github.com/quipudb/quipu/internal/pool"
+	"github.com/quipudb/quipu/internal/store"
 	"github.com/quipudb/quipu/internal/testutil/memstore"
 )
 
@@ -205,8 +206,8 @@ type failingCalls struct {
 	codes [2]quipu.Code
 }
 
-func (b failingCalls) Call(context.Context, []quipu.Op) ([]quipu.Result, []string) {
-	return []quipu.Result{{Code: b.codes[0]}, {Code: b.codes[1]}}, []string{"", ""}
+func (b failingCalls) Call(context.Context, []store.Op) ([]store.Result, []string) {
+	return []store.Result{{Code: b.codes[0]}, {Code: b.codes[1]}}, []string{"", ""}
 }
 
 // TestQuotaBatchStatus checks that a batch has an error status only if that status is true of every request.
@@ -249,7 +250,7 @@ func TestQuotaRateLimit(t *testing.T) {
 	for _, route := range (quotaAPI{}).routes() {
 		limits := new(limit.Tenants)
 		limits.Set(limit.PerTenant{"t": 1}, nil)
-		debt := make([]quipu.Op, 10_000)
+		debt := make([]store.Op, 10_000)
 		for i := range debt {
 			debt[i].Tenant = "t"
 		}

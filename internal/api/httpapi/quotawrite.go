@@ -10,8 +10,7 @@ import (
 
 	"github.com/go-json-experiment/json/jsontext"
 
-	"github.com/quipudb/quipu"
-	"github.com/quipudb/quipu/client"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/auth"
 	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/metering"
@@ -61,9 +60,9 @@ type (
 		Results []quotaResultJSON `json:"results" doc:"One result for each request, in order. Each has exactly one field."`
 	}
 	quotaResultJSON struct {
-		Consumption *client.Consumption `json:"consumption,omitzero"`
-		Reservation *client.Reservation `json:"reservation,omitzero"`
-		Error       *problem            `json:"error,omitzero"`
+		Consumption *quipu.Consumption `json:"consumption,omitzero"`
+		Reservation *quipu.Reservation `json:"reservation,omitzero"`
+		Error       *problem           `json:"error,omitzero"`
 	}
 
 	quotaUsageJSON struct {
@@ -145,14 +144,14 @@ func withQuotas[T any](req quota.Request, list []T, parse func(*T) (quota.Quota,
 
 // parseAdmission completes a request to consume or to reserve. amount may be nil.
 func parseAdmission(req quota.Request, list []quotaJSON, amount *wire.Number) (quota.Request, error) {
-	defaultAmount := *cmp.Or(amount, &wire.Number{Whole: 1})
+	defaultAmount := *cmp.Or(amount, new(wire.Number(quipu.Int(1))))
 	if err := req.ValidateAmount(quipu.Decimal(defaultAmount)); err != nil {
 		return req, err
 	}
 	return withQuotas(req, list, func(j *quotaJSON) (quota.Quota, error) { return j.parse(defaultAmount) })
 }
 
-func (j *consumeJSON) parse(id quipu.RequestID) (quota.Request, error) {
+func (j *consumeJSON) parse(id store.RequestID) (quota.Request, error) {
 	return parseAdmission(quota.Request{Action: quota.Consume, ID: id}, j.Quotas, j.Amount)
 }
 
@@ -173,7 +172,7 @@ func (j *quotaRequestJSON) parse() (req quota.Request, err error) {
 	var action string
 	switch {
 	case j.Consume != nil && j.Reserve == nil && j.Settle == nil:
-		id, idErr := quipu.ParseRequestID(j.ID)
+		id, idErr := store.ParseRequestID(j.ID)
 		if idErr != nil {
 			return req, renameField(idErr, "id")
 		}
@@ -199,7 +198,7 @@ func (j *quotaRequestJSON) parse() (req quota.Request, err error) {
 }
 
 // decodeQuotaWrite decodes the body of a write, and returns its request ID.
-func decodeQuotaWrite(w http.ResponseWriter, r *http.Request, body any) (quipu.RequestID, error) {
+func decodeQuotaWrite(w http.ResponseWriter, r *http.Request, body any) (store.RequestID, error) {
 	id, err := parseBatchHeaders(r)
 	if err == nil {
 		err = decode(w, r, body)
@@ -315,17 +314,17 @@ func (a quotaAPI) serveWrite(w http.ResponseWriter, r *http.Request, req quota.R
 	}
 }
 
-func consumption(result *quota.Result) *client.Consumption {
-	return &client.Consumption{Quotas: result.Quotas, Replayed: result.Replayed}
+func consumption(result *quota.Result) *quipu.Consumption {
+	return &quipu.Consumption{Quotas: result.Quotas, Replayed: result.Replayed}
 }
 
 // execute admits valid requests as one write each, and commits them.
 func (a quotaAPI) execute(r *http.Request, requests ...quota.Request) ([]quota.Result, error) {
-	op, err := opFromPath(r, quipu.KindAdd)
+	op, err := opFromPath(r, store.KindAdd)
 	if err != nil {
 		return nil, err
 	}
-	if err := a.admit(r, slices.Repeat([]quipu.Op{op}, len(requests))...); err != nil {
+	if err := a.admit(r, slices.Repeat([]store.Op{op}, len(requests))...); err != nil {
 		return nil, err
 	}
 	ctx, cancel := context.WithTimeout(r.Context(), a.deadline)

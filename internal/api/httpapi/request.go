@@ -15,7 +15,7 @@ import (
 	"github.com/go-json-experiment/json"
 	"github.com/go-json-experiment/json/jsontext"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/store"
 	"github.com/quipudb/quipu/internal/wire"
@@ -276,12 +276,12 @@ func unquote(value string) string {
 }
 
 // parseRequestID parses the Idempotency-Key header. It returns the zero ID if the header is absent.
-func parseRequestID(r *http.Request) (quipu.RequestID, error) {
+func parseRequestID(r *http.Request) (store.RequestID, error) {
 	key, present, err := singleHeader(r, "Idempotency-Key")
 	if !present || err != nil {
-		return quipu.RequestID{}, err
+		return store.RequestID{}, err
 	}
-	id, err := quipu.ParseRequestID(unquote(key))
+	id, err := store.ParseRequestID(unquote(key))
 	if err != nil {
 		return id, renameField(err, "Idempotency-Key")
 	}
@@ -295,8 +295,8 @@ func renameField(err error, field string) error {
 }
 
 // parsePrecondition parses the If-Match and If-None-Match headers.
-func parsePrecondition(r *http.Request) (quipu.Precondition, error) {
-	var p quipu.Precondition
+func parsePrecondition(r *http.Request) (store.Precondition, error) {
+	var p store.Precondition
 	match, hasMatch, err := singleHeader(r, "If-Match")
 	if err != nil {
 		return p, err
@@ -308,34 +308,34 @@ func parsePrecondition(r *http.Request) (quipu.Precondition, error) {
 	case hasMatch && hasNoneMatch:
 		return p, quipu.Invalid("If-None-Match", "cannot be combined with If-Match")
 	case match == "*":
-		return quipu.Precondition{Kind: quipu.IfExists}, nil
+		return store.Precondition{Kind: store.IfExists}, nil
 	case hasMatch:
 		n, err := strconv.ParseUint(unquote(match), 10, 64)
 		if err != nil {
 			return p, quipu.Invalid("If-Match", "must be a quoted revision or *, not %q", match)
 		}
-		return quipu.Precondition{Kind: quipu.IfRevision, Revision: n}, nil
+		return store.Precondition{Kind: store.IfRevision, Revision: n}, nil
 	case hasNoneMatch && noneMatch != "*":
 		return p, quipu.Invalid("If-None-Match", "must be *, not %q", noneMatch)
 	case hasNoneMatch:
-		return quipu.Precondition{Kind: quipu.IfAbsent}, nil
+		return store.Precondition{Kind: store.IfAbsent}, nil
 	}
 	return p, nil
 }
 
 // parseBatchHeaders returns the request ID of a request that can write several names. It
 // rejects precondition headers, because there is no single revision to check them against.
-func parseBatchHeaders(r *http.Request) (quipu.RequestID, error) {
+func parseBatchHeaders(r *http.Request) (store.RequestID, error) {
 	for _, name := range []string{"If-Match", "If-None-Match"} {
 		if len(r.Header.Values(name)) > 0 {
-			return quipu.RequestID{}, quipu.Invalid(name, "is not supported by %s, which can write several names", r.URL.Path)
+			return store.RequestID{}, quipu.Invalid(name, "is not supported by %s, which can write several names", r.URL.Path)
 		}
 	}
 	return parseRequestID(r)
 }
 
 // readBatchRequest returns the request ID and the body of a request that can write several names.
-func readBatchRequest(w http.ResponseWriter, r *http.Request) (id quipu.RequestID, body []byte, err error) {
+func readBatchRequest(w http.ResponseWriter, r *http.Request) (id store.RequestID, body []byte, err error) {
 	if id, err = parseBatchHeaders(r); err == nil {
 		body, err = readBody(w, r)
 	}
@@ -343,9 +343,9 @@ func readBatchRequest(w http.ResponseWriter, r *http.Request) (id quipu.RequestI
 }
 
 // opFromPath builds an operation from the path parameters. It rejects writes to reserved tenants.
-func opFromPath(r *http.Request, kind quipu.Kind) (quipu.Op, error) {
-	op := quipu.Op{Kind: kind, Tenant: r.PathValue("tenant"), Name: r.PathValue("name"), Member: r.PathValue("item")}
-	if kind.Accepts(quipu.ArgField) {
+func opFromPath(r *http.Request, kind store.Kind) (store.Op, error) {
+	op := store.Op{Kind: kind, Tenant: r.PathValue("tenant"), Name: r.PathValue("name"), Member: r.PathValue("item")}
+	if kind.Accepts(store.ArgField) {
 		op.Member = r.PathValue("field")
 	}
 	if err := quipu.ValidateTenant(op.Tenant); err != nil {
@@ -356,7 +356,7 @@ func opFromPath(r *http.Request, kind quipu.Kind) (quipu.Op, error) {
 
 // parseWrite returns the operation that the path and headers of a write to one name describe, and decodes the request
 // body into body. The operation's options are not nil.
-func parseWrite(w http.ResponseWriter, r *http.Request, kind quipu.Kind, body any) (quipu.Op, error) {
+func parseWrite(w http.ResponseWriter, r *http.Request, kind store.Kind, body any) (store.Op, error) {
 	op, err := opFromPath(r, kind)
 	if err != nil {
 		return op, err
@@ -369,13 +369,13 @@ func parseWrite(w http.ResponseWriter, r *http.Request, kind quipu.Kind, body an
 	if err != nil {
 		return op, err
 	}
-	op.Options = &quipu.Options{ID: id, If: precondition}
+	op.Options = &store.Options{ID: id, If: precondition}
 	return op, decode(w, r, body)
 }
 
 // nilIfZero returns nil if no option is set, because the pool coalesces only adds with nil options.
-func nilIfZero(o *quipu.Options) *quipu.Options {
-	if *o == (quipu.Options{}) {
+func nilIfZero(o *store.Options) *store.Options {
+	if *o == (store.Options{}) {
 		return nil
 	}
 	return o

@@ -9,8 +9,7 @@ import (
 
 	"github.com/go-json-experiment/json/jsontext"
 
-	"github.com/quipudb/quipu"
-	"github.com/quipudb/quipu/client"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/auth"
 	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/store"
@@ -22,11 +21,11 @@ type importRequestJSON struct {
 }
 
 // importedIDs is a list of request IDs. Decoding fails as soon as it exceeds limit.ListPage elements.
-type importedIDs []client.UsedID
+type importedIDs []wire.UsedID
 
 // UnmarshalJSONFrom implements json.UnmarshalerFrom.
 func (ids *importedIDs) UnmarshalJSONFrom(d *jsontext.Decoder) error {
-	return decodeList(d, (*[]client.UsedID)(ids), "ids", limit.ListPage)
+	return decodeList(d, (*[]wire.UsedID)(ids), "ids", limit.ListPage)
 }
 
 type importResponseJSON struct {
@@ -48,7 +47,7 @@ func (a *migrationAPI) routes() []route {
 		{
 			method: "GET", path: path, id: "listRequestIDs", tag: "migration", rule: auth.ClusterAdmin,
 			summary: "List the retained request IDs in unspecified order.",
-			handler: a.handleListRequestIDs, query: []queryParameter{limitParam, cursorParam}, response: client.UsedIDPage{},
+			handler: a.handleListRequestIDs, query: []queryParameter{limitParam, cursorParam}, response: wire.UsedIDPage{},
 		},
 		{
 			method: "POST", path: path, id: "importRequestIDs", tag: "migration", rule: auth.ClusterAdmin,
@@ -61,7 +60,7 @@ func (a *migrationAPI) routes() []route {
 
 func (a *migrationAPI) handleListRequestIDs(w http.ResponseWriter, r *http.Request) error {
 	// Parse the request like a list of tenants, which also has no tenant in its path.
-	req, err := parseListRequest(r, store.ListTenants, quipu.KindNone)
+	req, err := parseListRequest(r, store.ListTenants, store.KindNone)
 	if err == nil {
 		err = connOf(r).reserve(req.Limit * hiddenNameBytes) // each entry has a name in addition to its tenant
 	}
@@ -75,24 +74,24 @@ func (a *migrationAPI) handleListRequestIDs(w http.ResponseWriter, r *http.Reque
 	if err != nil {
 		return err
 	}
-	response := client.UsedIDPage{
-		IDs: make([]client.UsedID, len(page.IDs)), Cursor: base64.RawURLEncoding.EncodeToString([]byte(page.Next)),
+	response := wire.UsedIDPage{
+		IDs: make([]wire.UsedID, len(page.IDs)), Cursor: base64.RawURLEncoding.EncodeToString([]byte(page.Next)),
 		RetentionMs: page.RetentionMs, MaxClockSkewMs: page.MaxClockSkewMs,
 	}
 	for i := range page.IDs {
 		u := &page.IDs[i]
 		receipt := base64.RawURLEncoding.EncodeToString(u.Append(nil))
-		response.IDs[i] = client.UsedID{Tenant: u.Tenant, Name: u.Name, Key: u.ID.String(), Ordinal: u.ID.Ordinal, Receipt: receipt}
+		response.IDs[i] = wire.UsedID{Tenant: u.Tenant, Name: u.Name, Key: u.ID.String(), Ordinal: u.ID.Ordinal, Receipt: receipt}
 	}
 	return writeJSON(w, r, response)
 }
 
 // parseUsedID validates and converts j.
-func parseUsedID(j *client.UsedID) (u store.UsedID, err error) {
+func parseUsedID(j *wire.UsedID) (u store.UsedID, err error) {
 	u.Tenant, u.Name = j.Tenant, j.Name
-	op := quipu.Op{Kind: quipu.KindAdd, Tenant: u.Tenant, Name: u.Name} // stands for the write that used the ID
+	op := store.Op{Kind: store.KindAdd, Tenant: u.Tenant, Name: u.Name} // stands for the write that used the ID
 	if u.Name == "" {
-		op.Kind = quipu.KindDropTenant
+		op.Kind = store.KindDropTenant
 	}
 	if err := wire.CheckReserved(op.Kind, op.Tenant); err != nil {
 		return u, err
@@ -100,7 +99,7 @@ func parseUsedID(j *client.UsedID) (u store.UsedID, err error) {
 	if err := wire.Validate(op, true /* allowHidden */); err != nil {
 		return u, err
 	}
-	if u.ID, err = quipu.ParseRequestID(j.Key); err != nil {
+	if u.ID, err = store.ParseRequestID(j.Key); err != nil {
 		return u, err
 	}
 	u.ID.Ordinal = j.Ordinal

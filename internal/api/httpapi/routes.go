@@ -10,7 +10,7 @@ import (
 
 	"github.com/danielgtaylor/huma/v2"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/auth"
 	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/metering/quota"
@@ -210,7 +210,7 @@ func unmatchedError(w http.ResponseWriter, r *http.Request, mux *http.ServeMux) 
 	}
 	w.Header().Set("Allow", strings.Join(allowed, ", "))
 	detail := r.URL.EscapedPath() + " supports " + strings.Join(allowed, ", ") + ", not " + r.Method
-	return statusProblem(http.StatusMethodNotAllowed, wire.ProblemPrefix+"method-not-allowed", detail)
+	return statusProblem(http.StatusMethodNotAllowed, quipu.ProblemPrefix+"method-not-allowed", detail)
 }
 
 // withQueryCheck returns the route's handler, preceded by a check for invalid query parameters. For

@@ -8,10 +8,10 @@ import (
 
 	"github.com/danielgtaylor/huma/v2"
 
-	"github.com/quipudb/quipu"
-	"github.com/quipudb/quipu/client"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/naming"
+	"github.com/quipudb/quipu/internal/store"
 	"github.com/quipudb/quipu/internal/wire"
 )
 
@@ -36,7 +36,7 @@ func allowHidden(s *huma.Schema) *huma.Schema {
 
 // asRequestID constrains s to a valid request ID.
 func asRequestID(s *huma.Schema) *huma.Schema {
-	s.MinLength, s.MaxLength, s.Pattern = new(1), new(quipu.MaxKeyBytes), `^[!-~]*$`
+	s.MinLength, s.MaxLength, s.Pattern = new(1), new(store.MaxKeyBytes), `^[!-~]*$`
 	return s
 }
 
@@ -101,7 +101,7 @@ func expiryRules() []object {
 }
 
 // opsWhere returns the names of the batch's kinds that satisfy match.
-func opsWhere(match func(quipu.Kind) bool) (names []string) {
+func opsWhere(match func(store.Kind) bool) (names []string) {
 	for _, k := range wire.BatchKinds {
 		if match(k) {
 			names = append(names, k.String())
@@ -112,26 +112,26 @@ func opsWhere(match func(quipu.Kind) bool) (names []string) {
 
 // opRules describes wire.Op.Parse.
 func opRules() []object {
-	with := func(arg quipu.Argument) []string { return opsWhere(func(k quipu.Kind) bool { return k.Accepts(arg) }) }
-	without := func(arg quipu.Argument) []string { return opsWhere(func(k quipu.Kind) bool { return !k.Accepts(arg) }) }
+	with := func(arg store.Argument) []string { return opsWhere(func(k store.Kind) bool { return k.Accepts(arg) }) }
+	without := func(arg store.Argument) []string { return opsWhere(func(k store.Kind) bool { return !k.Accepts(arg) }) }
 	return append(expiryRules(),
-		when("op", without(quipu.ArgDelta), forbids("delta")),
-		when("op", without(quipu.ArgBounds), forbids("lower", "upper")),
-		when("op", without(quipu.ArgBounds), allowsOnly("overflow", "reject")),
-		when("op", without(quipu.ArgIntegerOnly), allowsOnly("integerOnly", false)),
-		when("op", with(quipu.ArgValue), requires("value")),
-		when("op", without(quipu.ArgValue), forbids("value")),
-		when("op", with(quipu.ArgItem), requires("item")),
-		when("op", without(quipu.ArgItem), forbids("item")),
-		when("op", with(quipu.ArgField), requires("field")),
-		when("op", without(quipu.ArgField), forbids("field")),
-		when("op", without(quipu.ArgIfNew), allowsOnly("ifNew", false)),
+		when("op", without(store.ArgDelta), forbids("delta")),
+		when("op", without(store.ArgBounds), forbids("lower", "upper")),
+		when("op", without(store.ArgBounds), allowsOnly("overflow", "reject")),
+		when("op", without(store.ArgIntegerOnly), allowsOnly("integerOnly", false)),
+		when("op", with(store.ArgValue), requires("value")),
+		when("op", without(store.ArgValue), forbids("value")),
+		when("op", with(store.ArgItem), requires("item")),
+		when("op", without(store.ArgItem), forbids("item")),
+		when("op", with(store.ArgField), requires("field")),
+		when("op", without(store.ArgField), forbids("field")),
+		when("op", without(store.ArgIfNew), allowsOnly("ifNew", false)),
 		object{"if": requires("ifRevision"), "then": allowsOnly("ifNew", false)},
-		when("op", opsWhere(quipu.Kind.IsRead), forbids("key")),
+		when("op", opsWhere(store.Kind.IsRead), forbids("key")),
 		when("op", []string{"expire"}, requiresAny("ttlMs", "expireAtMs", "expiry")),
 		when("op", []string{"expire"}, object{"properties": object{"expiry": object{"not": object{"const": "keep"}}}}),
-		when("op", without(quipu.ArgExpiry), forbids("ttlMs", "expireAtMs")),
-		when("op", without(quipu.ArgExpiry), allowsOnly("expiry", "keep")),
+		when("op", without(store.ArgExpiry), forbids("ttlMs", "expireAtMs")),
+		when("op", without(store.ArgExpiry), allowsOnly("expiry", "keep")),
 	)
 }
 
@@ -144,7 +144,7 @@ func (numberSchema) Schema(huma.Registry) *huma.Schema {
 	return &huma.Schema{Type: huma.TypeNumber, Extensions: object{"minimum": int64(math.MinInt64), "exclusiveMaximum": uint64(1 << 63)}}
 }
 
-// decimalPattern matches the syntax that quipu.ParseDecimal accepts.
+// decimalPattern matches the syntax that quipu.RoundDecimal accepts.
 const decimalPattern = `^[+-]?([0-9]+(\.[0-9]*)?|\.[0-9]+)([eE][+-]?[0-9]+)?$`
 
 // allowStrings lets a string take the place of each value within s that has one of the numeric types.
@@ -166,7 +166,7 @@ func allowStrings(registry huma.Registry, s *huma.Schema, types ...string) {
 		allowStrings(registry, values, types...)
 	}
 	for name, property := range s.Properties {
-		if name != "status" { // see wire.StatusCode
+		if name != "status" { // see quipu.StatusCode
 			allowStrings(registry, property, types...)
 		}
 	}
@@ -177,7 +177,7 @@ func newRegistry() huma.Registry {
 	registry := huma.NewMapRegistry("#/components/schemas/", schemaName)
 	registry.RegisterTypeAlias(reflect.TypeFor[quipu.Decimal](), reflect.TypeFor[numberSchema]())
 	registry.RegisterTypeAlias(reflect.TypeFor[wire.Number](), reflect.TypeFor[numberSchema]())
-	registry.RegisterTypeAlias(reflect.TypeFor[wire.Problem](), reflect.TypeFor[problem]())
+	registry.RegisterTypeAlias(reflect.TypeFor[quipu.Problem](), reflect.TypeFor[problem]())
 	schema := func(v any) *huma.Schema { return registry.Schema(reflect.TypeOf(v), false, "") }
 
 	for _, body := range []any{addJSON{}, putJSON{}, resetJSON{}} {
@@ -211,7 +211,7 @@ func newRegistry() huma.Registry {
 	event.Properties["labels"].Extensions = object{"propertyNames": labelName}
 	event.Extensions = object{"not": object{"required": []string{"value", "item"}}}
 
-	id := schema(client.UsedID{}).Properties
+	id := schema(wire.UsedID{}).Properties
 	asName(id["tenant"])
 	allowHidden(id["name"])
 	asRequestID(id["key"])

@@ -13,10 +13,11 @@ import (
 	"github.com/klauspost/compress/gzip"
 	"github.com/prometheus/common/model"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/auth"
 	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/metering/scrape"
+	"github.com/quipudb/quipu/internal/store"
 )
 
 var maxIdleParam = queryParameter{
@@ -60,7 +61,7 @@ func (a scrapeAPI) handleScrape(w http.ResponseWriter, r *http.Request) error {
 		return err
 	}
 	// As in a listing, each page counts as one operation.
-	pages := slices.Repeat([]quipu.Op{{Kind: quipu.KindStat, Tenant: req.Tenant}}, 1+req.ExpectedNames/limit.ListPage)
+	pages := slices.Repeat([]store.Op{{Kind: store.KindStat, Tenant: req.Tenant}}, 1+req.ExpectedNames/limit.ListPage)
 	if err := a.admit(r, pages...); err != nil {
 		return err
 	}

@@ -11,7 +11,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/quipudb/quipu"
 	"github.com/quipudb/quipu/internal/auth/authtest"
 	"github.com/quipudb/quipu/internal/limit/budget"
 	"github.com/quipudb/quipu/internal/store"
@@ -78,11 +77,11 @@ func TestScrapeMemory(t *testing.T) {
 	addr, s := startServer(t, Config{Memory: b, Deadline: time.Minute})
 	padding := strings.Repeat(`"`, 500) // escaping doubles its size
 	for first := 0; first < 2*series; first += 1000 {
-		ops := make([]quipu.Op, 1000)
+		ops := make([]store.Op, 1000)
 		for i := range ops {
-			ops[i] = quipu.Op{Kind: quipu.KindAdd, Tenant: "t", Name: fmt.Sprint("m", first/series, padding, first+i)}
+			ops[i] = store.Op{Kind: store.KindAdd, Tenant: "t", Name: fmt.Sprint("m", first/series, padding, first+i)}
 		}
-		s.cfg.Backend.Do(t.Context(), ops, nil, make([]quipu.Result, len(ops)))
+		s.cfg.Backend.Do(t.Context(), ops, nil, make([]store.Result, len(ops)))
 	}
 	const request = "GET /v1/tenants/t/metrics%s HTTP/1.0\r\n\r\n"
 	checkExchange(t, dial(t, addr), fmt.Sprintf(request, ""), http.StatusRequestEntityTooLarge, "prefix=")

@@ -21,7 +21,6 @@ import (
 
 	"golang.org/x/time/rate"
 
-	"github.com/quipudb/quipu"
 	"github.com/quipudb/quipu/internal/auth"
 	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/limit/budget"
@@ -36,9 +35,9 @@ import (
 // Backend executes the server's operations. It is implemented by *pool.Pool and *pool.Router.
 type Backend interface {
 	// Do commits ops and stores one result per operation in results.
-	Do(ctx context.Context, ops []quipu.Op, groups []store.Group, results []quipu.Result)
+	Do(ctx context.Context, ops []store.Op, groups []store.Group, results []store.Result)
 	// Call commits store.KindCall operations of one tenant in order, and returns their results and replies.
-	Call(ctx context.Context, ops []quipu.Op) ([]quipu.Result, []string)
+	Call(ctx context.Context, ops []store.Op) ([]store.Result, []string)
 	// AtomicLimits returns the limits on a group.
 	AtomicLimits() pool.AtomicLimits
 	store.Reader

@@ -13,7 +13,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/quipudb/quipu"
 	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/pool"
 	"github.com/quipudb/quipu/internal/store"
@@ -140,17 +139,17 @@ const panicMessage = "the ledger is at entry 5, not 6"
 
 func (panickingBackend) AtomicLimits() pool.AtomicLimits { return pool.AtomicLimits{} }
 
-func (panickingBackend) Do(context.Context, []quipu.Op, []store.Group, []quipu.Result) {
+func (panickingBackend) Do(context.Context, []store.Op, []store.Group, []store.Result) {
 	panic(panicMessage)
 }
 
-func (panickingBackend) Read(context.Context, []quipu.Op, []quipu.Result) error { panic(panicMessage) }
+func (panickingBackend) Read(context.Context, []store.Op, []store.Result) error { panic(panicMessage) }
 
 func (panickingBackend) List(context.Context, store.ListRequest) (store.ListPage, error) {
 	panic(panicMessage)
 }
 
-func (panickingBackend) Call(context.Context, []quipu.Op) ([]quipu.Result, []string) {
+func (panickingBackend) Call(context.Context, []store.Op) ([]store.Result, []string) {
 	panic(panicMessage)
 }
 

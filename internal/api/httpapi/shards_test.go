@@ -6,7 +6,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/testutil/memshards"
 	"github.com/quipudb/quipu/internal/testutil/memstore"

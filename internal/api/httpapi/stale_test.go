@@ -6,7 +6,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/pool"
 	"github.com/quipudb/quipu/internal/store"
 	"github.com/quipudb/quipu/internal/testutil/memstore"
@@ -18,7 +18,7 @@ type partitionedBackend struct{ *pool.Pool }
 
 var errPartitioned = &quipu.Error{Code: quipu.CodeNoMajority, Message: "no reachable peers"}
 
-func (partitionedBackend) Read(context.Context, []quipu.Op, []quipu.Result) error {
+func (partitionedBackend) Read(context.Context, []store.Op, []store.Result) error {
 	return errPartitioned
 }
 func (partitionedBackend) List(context.Context, store.ListRequest) (store.ListPage, error) {

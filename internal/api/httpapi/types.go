@@ -3,9 +3,9 @@ package httpapi
 import (
 	"github.com/go-json-experiment/json/jsontext"
 
-	"github.com/quipudb/quipu"
-	"github.com/quipudb/quipu/client"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/limit"
+	"github.com/quipudb/quipu/internal/store"
 	"github.com/quipudb/quipu/internal/wire"
 )
 
@@ -19,7 +19,7 @@ type addJSON struct {
 	wire.Expiry
 }
 
-func (j *addJSON) apply(op *quipu.Op) error {
+func (j *addJSON) apply(op *store.Op) error {
 	op.IntegerOnly = j.IntegerOnly
 	if err := wire.SetValue(op, j.Delta); err != nil {
 		return err
@@ -35,7 +35,7 @@ type putJSON struct {
 	wire.Expiry
 }
 
-func (j *putJSON) apply(op *quipu.Op) error {
+func (j *putJSON) apply(op *store.Op) error {
 	if err := wire.SetValue(op, j.Value); err != nil {
 		return err
 	}
@@ -44,14 +44,14 @@ func (j *putJSON) apply(op *quipu.Op) error {
 
 type resetJSON struct{ wire.Expiry }
 
-func (j *resetJSON) apply(op *quipu.Op) error { return j.Apply(op.Options) }
+func (j *resetJSON) apply(op *store.Op) error { return j.Apply(op.Options) }
 
 type addFieldJSON struct {
 	Delta       *wire.Number `json:"delta,omitempty" doc:"Amount to add (default 1)."`
 	IntegerOnly bool         `json:"integerOnly,omitempty" doc:"Reject the add if the field has a fraction."`
 }
 
-func (j *addFieldJSON) apply(op *quipu.Op) error {
+func (j *addFieldJSON) apply(op *store.Op) error {
 	op.IntegerOnly = j.IntegerOnly
 	return wire.SetValue(op, j.Delta)
 }
@@ -60,10 +60,10 @@ type putFieldJSON struct {
 	Value *wire.Number `json:"value" doc:"The new value."`
 }
 
-func (j *putFieldJSON) apply(op *quipu.Op) error { return wire.SetValue(op, j.Value) }
+func (j *putFieldJSON) apply(op *store.Op) error { return wire.SetValue(op, j.Value) }
 
 // noBody is the apply function of a write whose body must be empty or {}.
-func noBody(*struct{}, *quipu.Op) error { return nil }
+func noBody(*struct{}, *store.Op) error { return nil }
 
 type addItemsJSON struct {
 	Items itemIDs `json:"items" minItems:"1" maxItems:"10000" doc:"Items to add atomically."`
@@ -90,12 +90,12 @@ type writeResponseJSON struct {
 
 // counterResponseJSON is the response of GET /v1/tenants/{tenant}/counters/{name}.
 type counterResponseJSON struct {
-	client.Counter
+	quipu.Counter
 	wire.Stale
 }
 
 type fieldResponseJSON struct {
-	client.Field
+	quipu.Field
 	wire.Stale
 }
 

@@ -9,8 +9,7 @@ import (
 
 	"github.com/danielgtaylor/huma/v2"
 
-	"github.com/quipudb/quipu"
-	"github.com/quipudb/quipu/client"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/auth"
 	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/metering"
@@ -37,7 +36,7 @@ func (a usageAPI) routes() []route {
 		{
 			method: "GET", path: tenantPath + "/usage", id: "getUsage", tag: "usage", rule: auth.TenantRead,
 			summary: "Get sums or numbers of distinct items, exactly for the given range.",
-			handler: a.handleUsage, query: usageQuery, response: client.Usage{}, errorStatuses: conflict,
+			handler: a.handleUsage, query: usageQuery, response: quipu.Usage{}, errorStatuses: conflict,
 		},
 		{
 			method: "GET", path: tenantPath + "/usage/names", id: "listUsageNames", tag: "usage", rule: auth.TenantRead,
@@ -47,7 +46,7 @@ func (a usageAPI) routes() []route {
 		{
 			method: "PUT", path: tenantPath + "/usage/closed", id: "closeUsage", tag: "usage", rule: auth.TenantAdmin,
 			summary: "Permanently close the history before a time. Fails with 409 if a later time is already closed.",
-			handler: a.handleCloseUsage, request: closeJSON{}, response: client.Calendar{}, errorStatuses: conflict,
+			handler: a.handleCloseUsage, request: closeJSON{}, response: quipu.Calendar{}, errorStatuses: conflict,
 		},
 		{
 			method: "DELETE", path: tenantPath + "/subjects/{subject}", id: "eraseSubject", tag: "usage", rule: auth.TenantAdmin,
@@ -57,12 +56,12 @@ func (a usageAPI) routes() []route {
 		{
 			method: "GET", path: tenantPath + "/time-zone", id: "getTimeZone", tag: "usage", rule: auth.TenantRead,
 			summary: "Get the time zone and the closing time of a tenant's periods.",
-			handler: a.handleGetTimeZone, response: client.Calendar{},
+			handler: a.handleGetTimeZone, response: quipu.Calendar{},
 		},
 		{
 			method: "PUT", path: tenantPath + "/time-zone", id: "setTimeZone", tag: "usage", rule: auth.TenantWrite,
 			summary: "Fix the time zone of a tenant's periods. Fails with 409 if the tenant already has another time zone.",
-			handler: a.handleSetTimeZone, request: timeZoneJSON{}, response: client.Calendar{}, errorStatuses: conflict,
+			handler: a.handleSetTimeZone, request: timeZoneJSON{}, response: quipu.Calendar{}, errorStatuses: conflict,
 		},
 	}
 }
@@ -106,8 +105,8 @@ type erasedJSON struct {
 }
 
 type usageNamesJSON struct {
-	Names  []client.UsageName `json:"names"`
-	Cursor string             `json:"cursor"`
+	Names  []quipu.UsageName `json:"names"`
+	Cursor string            `json:"cursor"`
 }
 
 type timeZoneJSON struct {
@@ -119,7 +118,7 @@ func (a usageAPI) newReporter(r *http.Request, tenant string) *usage.Reporter {
 }
 
 func (a usageAPI) handleUsage(w http.ResponseWriter, r *http.Request) error {
-	return a.serveTenant(r, quipu.KindStat, func(ctx context.Context, tenant string) error {
+	return a.serveTenant(r, store.KindStat, func(ctx context.Context, tenant string) error {
 		params := r.URL.Query()
 		format := params.Get("format")
 		if params.Has("format") && format != "json" && format != "csv" {
@@ -149,7 +148,7 @@ func (a usageAPI) handleCloseUsage(w http.ResponseWriter, r *http.Request) error
 	if err := decode(w, r, &body); err != nil {
 		return err
 	}
-	return a.serveTenant(r, quipu.KindSet, func(ctx context.Context, tenant string) error {
+	return a.serveTenant(r, store.KindSet, func(ctx context.Context, tenant string) error {
 		calendar, err := usage.Close(ctx, a.backend, a.metering, tenant, body.Before)
 		if errors.Is(err, quipu.ErrPrecondition) {
 			return conflictProblem(err)
@@ -168,7 +167,7 @@ func conflictProblem(err error) error {
 }
 
 func (a usageAPI) handleEraseSubject(w http.ResponseWriter, r *http.Request) error {
-	return a.serveTenant(r, quipu.KindDelete, func(ctx context.Context, tenant string) error {
+	return a.serveTenant(r, store.KindDelete, func(ctx context.Context, tenant string) error {
 		subject := r.PathValue("subject")
 		if err := usage.Erase(ctx, a.backend, a.metering, tenant, subject); err != nil {
 			return err
@@ -178,8 +177,8 @@ func (a usageAPI) handleEraseSubject(w http.ResponseWriter, r *http.Request) err
 }
 
 func (a usageAPI) handleUsageNames(w http.ResponseWriter, r *http.Request) error {
-	return a.serveTenant(r, quipu.KindStat, func(ctx context.Context, tenant string) error {
-		req, err := parseListRequest(r, store.ListNames, quipu.KindNone)
+	return a.serveTenant(r, store.KindStat, func(ctx context.Context, tenant string) error {
+		req, err := parseListRequest(r, store.ListNames, store.KindNone)
 		if err != nil {
 			return err
 		}
@@ -189,14 +188,14 @@ func (a usageAPI) handleUsageNames(w http.ResponseWriter, r *http.Request) error
 		}
 		response := usageNamesJSON{Cursor: base64.RawURLEncoding.EncodeToString([]byte(next))}
 		for _, name := range names {
-			response.Names = append(response.Names, client.UsageName{Name: name.Metric, Kind: name.Kind.String()})
+			response.Names = append(response.Names, quipu.UsageName{Name: name.Metric, Kind: name.Kind.String()})
 		}
 		return writeJSON(w, r, response)
 	})
 }
 
 func (a usageAPI) handleGetTimeZone(w http.ResponseWriter, r *http.Request) error {
-	return a.serveTenant(r, quipu.KindStat, func(ctx context.Context, tenant string) error {
+	return a.serveTenant(r, store.KindStat, func(ctx context.Context, tenant string) error {
 		calendar, err := metering.ReadCalendar(ctx, a.backend, a.metering, tenant)
 		if err != nil {
 			return err
@@ -214,7 +213,7 @@ func (a usageAPI) handleSetTimeZone(w http.ResponseWriter, r *http.Request) erro
 	if err != nil {
 		return err
 	}
-	return a.serveTenant(r, quipu.KindSet, func(ctx context.Context, tenant string) error {
+	return a.serveTenant(r, store.KindSet, func(ctx context.Context, tenant string) error {
 		calendar, err := metering.FixCalendar(ctx, a.backend, &metering.Config{TimeZone: body.TimeZone}, tenant)
 		switch {
 		case err != nil:
@@ -229,7 +228,7 @@ func (a usageAPI) handleSetTimeZone(w http.ResponseWriter, r *http.Request) erro
 }
 
 func (a usageAPI) writeCalendar(w http.ResponseWriter, r *http.Request, c *metering.Calendar) error {
-	return writeJSON(w, r, client.Calendar{
+	return writeJSON(w, r, quipu.Calendar{
 		TimeZone: c.Location.String(), Fixed: c.Fixed, Now: c.Now.In(c.Location), ClosedBefore: c.ClosedBefore,
 		HourlyRetentionMs: a.metering.Retention(metering.Hour).Milliseconds(),
 		DailyRetentionMs:  a.metering.Retention(metering.Day).Milliseconds(),

@@ -13,7 +13,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/store"
 )
@@ -251,8 +251,8 @@ func TestAcceptRetries(t *testing.T) {
 // stuckBackend imitates a store without a leader: linearizable reads block until their deadline.
 type stuckBackend struct{ Backend }
 
-func (stuckBackend) TryRead([]quipu.Op, []quipu.Result) bool { return false }
-func (stuckBackend) Read(ctx context.Context, _ []quipu.Op, _ []quipu.Result) error {
+func (stuckBackend) TryRead([]store.Op, []store.Result) bool { return false }
+func (stuckBackend) Read(ctx context.Context, _ []store.Op, _ []store.Result) error {
 	<-ctx.Done()
 	return ctx.Err()
 }

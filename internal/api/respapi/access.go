@@ -3,9 +3,10 @@ package respapi
 import (
 	"fmt"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/auth"
 	"github.com/quipudb/quipu/internal/limit"
+	"github.com/quipudb/quipu/internal/store"
 )
 
 // This file implements authentication and access checks. Commands access only the selected tenant, so a
@@ -102,9 +103,9 @@ func (d *dispatcher) planAudited(c *command, args [][]byte) string {
 func (d *dispatcher) auditFlushes() {
 	for i := range d.burst.sub.Ops {
 		switch op := &d.burst.sub.Ops[i]; op.Kind {
-		case quipu.KindDropTenant:
+		case store.KindDropTenant:
 			d.client.caller.Audit("flushdb", op.Tenant, d.burst.sub.Results[i].Code.String())
-		case quipu.KindDropAll:
+		case store.KindDropAll:
 			d.client.caller.Audit("flushall", "", d.burst.sub.Results[i].Code.String())
 		}
 	}

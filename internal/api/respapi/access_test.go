@@ -14,7 +14,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/quipudb/quipu"
 	"github.com/quipudb/quipu/internal/auth"
 	"github.com/quipudb/quipu/internal/auth/authtest"
 	"github.com/quipudb/quipu/internal/pool"
@@ -64,7 +63,7 @@ func (b spyBackend) use() Backend {
 func (b spyBackend) Submit(s *pool.Submission)       { b.use().Submit(s) }
 func (b spyBackend) SubmitAll(ss []*pool.Submission) { b.use().SubmitAll(ss) }
 
-func (b spyBackend) TryRead(ops []quipu.Op, r []quipu.Result) bool { return b.use().TryRead(ops, r) }
+func (b spyBackend) TryRead(ops []store.Op, r []store.Result) bool { return b.use().TryRead(ops, r) }
 
 func (b spyBackend) Size(ctx context.Context, tenant string) (int64, error) {
 	return b.use().Size(ctx, tenant)

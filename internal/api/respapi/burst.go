@@ -3,7 +3,6 @@ package respapi
 import (
 	"slices"
 
-	"github.com/quipudb/quipu"
 	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/pool"
 	"github.com/quipudb/quipu/internal/reuse"
@@ -15,12 +14,12 @@ import (
 // reused for the next burst.
 type burst struct {
 	sub     pool.Submission // the operations, and their results if the pool executes them
-	results []quipu.Result  // the results if the burst bypasses the pool
+	results []store.Result  // the results if the burst bypasses the pool
 	replies []reply         // in command order
 	sealed  int             // later adds must not be merged into replies[:sealed]
 
 	calls       []byte          // the encoded calls in sub.Ops
-	optionsSlab []quipu.Options // see withRequestID
+	optionsSlab []store.Options // see withRequestID
 
 	hasWrite            bool
 	hasLinearizableRead bool // at least one read must not be stale
@@ -88,7 +87,7 @@ func (b *burst) full(maxBytes int) bool {
 }
 
 // addOp appends a copy of op. allowStale matters only for a read.
-func (b *burst) addOp(op *quipu.Op, allowStale bool) {
+func (b *burst) addOp(op *store.Op, allowStale bool) {
 	if !op.Kind.IsRead() {
 		b.hasWrite = true
 	} else if !allowStale {
@@ -106,14 +105,14 @@ func (b *burst) addGroup(g store.Group) {
 
 // withRequestID returns a copy of o, which may be nil, with the given ID. It takes the copy
 // from a slab, to avoid an allocation per operation.
-func (b *burst) withRequestID(o *quipu.Options, id quipu.RequestID) *quipu.Options {
+func (b *burst) withRequestID(o *store.Options, id store.RequestID) *store.Options {
 	if len(b.optionsSlab) == cap(b.optionsSlab) {
 		// Start a new slab without copying. Earlier operations still point into the old slab.
 		const minSlabLen, maxSlabLen = 4, 128
 		size := min(max(minSlabLen, 2*cap(b.optionsSlab)), maxSlabLen)
-		b.optionsSlab = make([]quipu.Options, 0, size)
+		b.optionsSlab = make([]store.Options, 0, size)
 	}
-	b.optionsSlab = append(b.optionsSlab, quipu.Options{})
+	b.optionsSlab = append(b.optionsSlab, store.Options{})
 	c := &b.optionsSlab[len(b.optionsSlab)-1]
 	if o != nil {
 		*c = *o
@@ -178,7 +177,7 @@ func (b *burst) mark() burstMark {
 }
 
 // since returns the operations and groups that were added after m.
-func (b *burst) since(m burstMark) ([]quipu.Op, []store.Group) {
+func (b *burst) since(m burstMark) ([]store.Op, []store.Group) {
 	return b.sub.Ops[m.ops:], b.sub.Groups[m.groups:]
 }
 
@@ -197,7 +196,7 @@ func (b *burst) classify() (hasOps, onlyReads bool) {
 }
 
 // newResults returns zeroed results for a burst that bypasses the pool.
-func (b *burst) newResults() []quipu.Result {
+func (b *burst) newResults() []store.Result {
 	b.results = slices.Grow(b.results[:0], len(b.sub.Ops))[:len(b.sub.Ops)]
 	clear(b.results)
 	return b.results

@@ -5,8 +5,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/quipudb/quipu"
-	"github.com/quipudb/quipu/internal/naming"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/store"
 )
 
@@ -87,7 +86,7 @@ func (h *callHost) execute(args [][]byte) (errText string) {
 	case c.flags&cmdWrite != 0 && h.access != mayWrite:
 		return h.access.errorText()
 	case c.list != nil:
-		if name := unsafeString(args[1]); naming.IsValid(name) && !h.isDeclared(name) {
+		if name := unsafeString(args[1]); quipu.IsValidName(name) && !h.isDeclared(name) {
 			return undeclaredKey(name)
 		}
 		l := &lister{source: &h.listings, tenant: h.db.tenant, out: &h.out}
@@ -101,7 +100,7 @@ func (h *callHost) execute(args [][]byte) (errText string) {
 		switch op := &sub.Ops[i]; {
 		case !h.isDeclared(op.Name):
 			return undeclaredKey(op.Name)
-		case op.Kind == quipu.KindRename && !h.isDeclared(op.Options.NewName):
+		case op.Kind == store.KindRename && !h.isDeclared(op.Options.NewName):
 			return undeclaredKey(op.Options.NewName)
 		}
 	}

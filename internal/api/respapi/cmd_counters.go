@@ -3,7 +3,7 @@ package respapi
 import (
 	"math"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/store"
 )
 
@@ -15,12 +15,12 @@ func planAdd(p *planner, k []byte, delta int64) string {
 		return errText
 	}
 	p.burst.replyToAdd()
-	p.addOp(quipu.Op{Kind: quipu.KindAdd, Name: name, Value: quipu.Int(delta), IntegerOnly: true})
+	p.addOp(store.Op{Kind: store.KindAdd, Name: name, Value: quipu.Int(delta), IntegerOnly: true})
 	return ""
 }
 
 // renderAdds writes the new value after each add as an integer reply.
-func renderAdds(rd *renderer, r *reply, results []quipu.Result) {
+func renderAdds(rd *renderer, r *reply, results []store.Result) {
 	for i := r.first; i < r.first+r.count; i++ {
 		if c := results[i].Code; c != quipu.CodeOK {
 			rd.out.error(rd.failureText(c, r))
@@ -61,12 +61,12 @@ func planIncrByFloat(p *planner, args [][]byte) string {
 	if errText != "" {
 		return errText
 	}
-	return p.planSingle(quipu.Op{Kind: quipu.KindAdd, Name: name, Value: delta}, renderSum)
+	return p.planSingle(store.Op{Kind: store.KindAdd, Name: name, Value: delta}, renderSum)
 }
 
 // parseExpiry parses the argument of the option "ex", "px", "exat" or "pxat". The command name is used
 // in the error text.
-func parseExpiry(p *planner, option string, arg []byte, command string) (expiry quipu.Expiry, errText string) {
+func parseExpiry(p *planner, option string, arg []byte, command string) (expiry store.Expiry, errText string) {
 	n, ok := parseInt(arg)
 	if !ok {
 		return expiry, errNotInteger
@@ -75,7 +75,7 @@ func parseExpiry(p *planner, option string, arg []byte, command string) (expiry 
 	if n <= 0 {
 		return expiry, invalid
 	}
-	expiry = quipu.Expiry{Mode: quipu.ExpirySet, Absolute: option == "exat" || option == "pxat", Ms: n}
+	expiry = store.Expiry{Mode: store.ExpirySet, Absolute: option == "exat" || option == "pxat", Ms: n}
 	if option == "ex" || option == "exat" {
 		if n > math.MaxInt64/1000 {
 			return expiry, invalid
@@ -111,17 +111,17 @@ func planSet(p *planner, args [][]byte) string {
 	if errText != "" {
 		return errText
 	}
-	opts := &quipu.Options{Replace: true, Expiry: quipu.Expiry{Mode: quipu.ExpiryRemove}}
+	opts := &store.Options{Replace: true, Expiry: store.Expiry{Mode: store.ExpiryRemove}}
 	get, keepTTL, hasExpiry := false, false, false
 	for i := 3; i < len(args); i++ {
 		option := lowerKeyword(args[i])
 		switch option {
 		case "nx", "xx":
-			want := quipu.IfAbsent
+			want := store.IfAbsent
 			if option == "xx" {
-				want = quipu.IfExists
+				want = store.IfExists
 			}
-			if opts.If.Kind != quipu.IfAlways && opts.If.Kind != want {
+			if opts.If.Kind != store.IfAlways && opts.If.Kind != want {
 				return errSyntax
 			}
 			opts.If.Kind = want
@@ -132,7 +132,7 @@ func planSet(p *planner, args [][]byte) string {
 				return errSyntax
 			}
 			keepTTL = true
-			opts.Expiry = quipu.Expiry{}
+			opts.Expiry = store.Expiry{}
 		case "ex", "px", "exat", "pxat":
 			if i+1 >= len(args) || keepTTL || hasExpiry {
 				return errSyntax
@@ -152,19 +152,19 @@ func planSet(p *planner, args [][]byte) string {
 	}
 	r := reply{render: renderSet, first: len(p.burst.sub.Ops), count: 1}
 	if get {
-		opts.RequireKind = quipu.KindCounter
+		opts.RequireKind = store.KindCounter
 		r.flags = flagGet
 	}
 	p.burst.addReply(r)
-	p.addOp(quipu.Op{Kind: quipu.KindSet, Name: name, Value: value, Options: opts})
+	p.addOp(store.Op{Kind: store.KindSet, Name: name, Value: value, Options: opts})
 	return ""
 }
 
-func renderSet(rd *renderer, r *reply, results []quipu.Result) {
+func renderSet(rd *renderer, r *reply, results []store.Result) {
 	res := &results[r.first]
 	get := r.flags&flagGet != 0
 	switch {
-	case get && res.Existed && res.Kind != quipu.KindCounter && res.Code == quipu.CodePrecondition:
+	case get && res.Existed && res.Kind != store.KindCounter && res.Code == quipu.CodePrecondition:
 		rd.out.error(errWrongType)
 	case res.Code != quipu.CodeOK && res.Code != quipu.CodePrecondition:
 		rd.out.error(rd.failureText(res.Code, r))
@@ -184,13 +184,13 @@ func planSetWithTTL(option string) planFunc {
 		if errText != "" {
 			return errText
 		}
-		o := &quipu.Options{Replace: true, Expiry: expiry}
+		o := &store.Options{Replace: true, Expiry: expiry}
 		return planSetPairs(p, [][]byte{args[0], args[1], args[3]}, o, renderSet)
 	}
 }
 
 // setWith plans a command of the form "NAME key value".
-func setWith(options *quipu.Options, render renderFunc) planFunc {
+func setWith(options *store.Options, render renderFunc) planFunc {
 	return func(p *planner, args [][]byte) string { return planSetPairs(p, args, options, render) }
 }
 
@@ -199,15 +199,15 @@ func planGetEx(p *planner, args [][]byte) string {
 	if errText != "" {
 		return errText
 	}
-	var expiry quipu.Expiry
+	var expiry store.Expiry
 	for i := 2; i < len(args); i++ {
 		option := lowerKeyword(args[i])
-		if expiry.Mode != quipu.ExpiryKeep {
+		if expiry.Mode != store.ExpiryKeep {
 			return errSyntax
 		}
 		switch option {
 		case "persist":
-			expiry.Mode = quipu.ExpiryRemove
+			expiry.Mode = store.ExpiryRemove
 		case "ex", "px", "exat", "pxat":
 			i++
 			if i >= len(args) {
@@ -220,15 +220,15 @@ func planGetEx(p *planner, args [][]byte) string {
 			return errSyntax
 		}
 	}
-	if expiry.Mode == quipu.ExpiryKeep {
-		return p.planSingle(quipu.Op{Kind: quipu.KindGet, Name: name}, renderGet)
+	if expiry.Mode == store.ExpiryKeep {
+		return p.planSingle(store.Op{Kind: store.KindGet, Name: name}, renderGet)
 	}
-	o := &quipu.Options{Expiry: expiry, RequireKind: quipu.KindCounter}
-	return p.planSingle(quipu.Op{Kind: quipu.KindExpire, Name: name, Options: o}, renderGet)
+	o := &store.Options{Expiry: expiry, RequireKind: store.KindCounter}
+	return p.planSingle(store.Op{Kind: store.KindExpire, Name: name, Options: o}, renderGet)
 }
 
 // planSetPairs plans a set operation with the options o for each key-value pair in args.
-func planSetPairs(p *planner, args [][]byte, o *quipu.Options, render renderFunc) string {
+func planSetPairs(p *planner, args [][]byte, o *store.Options, render renderFunc) string {
 	if len(args)%2 == 0 {
 		return "ERR wrong number of arguments for '" + lowerKeyword(args[0]) + "' command"
 	}
@@ -242,14 +242,14 @@ func planSetPairs(p *planner, args [][]byte, o *quipu.Options, render renderFunc
 		if errText != "" {
 			return errText
 		}
-		p.addOp(quipu.Op{Kind: quipu.KindSet, Name: name, Value: value, Options: o})
+		p.addOp(store.Op{Kind: store.KindSet, Name: name, Value: value, Options: o})
 	}
 	return ""
 }
 
 func planMSet(p *planner, args [][]byte) string {
 	first := len(p.burst.sub.Ops)
-	o := &quipu.Options{Replace: true, Expiry: quipu.Expiry{Mode: quipu.ExpiryRemove}}
+	o := &store.Options{Replace: true, Expiry: store.Expiry{Mode: store.ExpiryRemove}}
 	errText := planSetPairs(p, args, o, renderOK)
 	// Only a name limit can reject some of the keys. Groups cannot be nested.
 	if errText == "" && !p.inGroup && p.env.mayLimitNames(p.db.tenant) {
@@ -266,8 +266,8 @@ func planIncrEx(p *planner, args [][]byte) string {
 	if errText != "" {
 		return errText
 	}
-	opts := &quipu.Options{}
-	op := quipu.Op{Kind: quipu.KindAdd, Name: name, Value: quipu.Int(1), IntegerOnly: true, Options: opts}
+	opts := &store.Options{}
+	op := store.Op{Kind: store.KindAdd, Name: name, Value: quipu.Int(1), IntegerOnly: true, Options: opts}
 	var delta, lower, upper []byte // parsed last, because BYFLOAT may follow the bounds
 	var value *quipu.Decimal       // where to store delta; nil without one
 	enx := false
@@ -298,13 +298,13 @@ func planIncrEx(p *planner, args [][]byte) string {
 		case "enx":
 			enx = true
 		case "persist":
-			if opts.Expiry.Mode != quipu.ExpiryKeep {
+			if opts.Expiry.Mode != store.ExpiryKeep {
 				return errSyntax
 			}
-			opts.Expiry.Mode = quipu.ExpiryRemove
+			opts.Expiry.Mode = store.ExpiryRemove
 		case "ex", "px", "exat", "pxat":
 			i++
-			if i >= len(args) || opts.Expiry.Mode != quipu.ExpiryKeep {
+			if i >= len(args) || opts.Expiry.Mode != store.ExpiryKeep {
 				return errSyntax
 			}
 			if opts.Expiry, errText = parseExpiry(p, option, args[i], "increx"); errText != "" {
@@ -315,10 +315,10 @@ func planIncrEx(p *planner, args [][]byte) string {
 		}
 	}
 	if enx {
-		if opts.Expiry.Mode != quipu.ExpirySet {
+		if opts.Expiry.Mode != store.ExpirySet {
 			return errSyntax
 		}
-		opts.Expiry.Cond = quipu.ExpiryIfNone
+		opts.Expiry.Cond = store.ExpiryIfNone
 	}
 	for _, n := range [...]struct {
 		arg    []byte
@@ -349,7 +349,7 @@ func parseIncrExNumber(b []byte, integerOnly bool) (d quipu.Decimal, errText str
 
 // renderIncrEx writes the value and the amount added. The amount is 0 if the add was rejected because
 // of a bound or an integer overflow.
-func renderIncrEx(rd *renderer, r *reply, results []quipu.Result) {
+func renderIncrEx(rd *renderer, r *reply, results []store.Result) {
 	res := &results[r.first]
 	switch res.Code {
 	case quipu.CodeOK, quipu.CodeOutOfBounds, quipu.CodeOverflow:

@@ -1,18 +1,21 @@
 package respapi
 
-import "github.com/quipudb/quipu"
+import (
+	"github.com/quipudb/quipu/clients/go/quipu"
+	"github.com/quipudb/quipu/internal/store"
+)
 
 // This file implements the hash commands, except for those that list fields, which are in cmd_scan.go.
 
 // planHSet implements HSET and HMSET, which differ only in their replies, and HSETNX, which has the options o.
-func planHSet(o *quipu.Options, render renderFunc) planFunc {
+func planHSet(o *store.Options, render renderFunc) planFunc {
 	return func(p *planner, args [][]byte) string {
 		if len(args)%2 != 0 {
 			return "ERR wrong number of arguments for '" + lowerKeyword(args[0]) + "' command"
 		}
 		p.expectOps(len(args)/2-1, render)
 		for i := 2; i < len(args); i += 2 {
-			op, errText := fieldWrite(p, quipu.KindSetField, args[1], args[i])
+			op, errText := fieldWrite(p, store.KindSetField, args[1], args[i])
 			if errText != "" {
 				return errText
 			}
@@ -27,7 +30,7 @@ func planHSet(o *quipu.Options, render renderFunc) planFunc {
 }
 
 // fieldWrite validates a key and a field, and returns a write of the given kind for them.
-func fieldWrite(p *planner, kind quipu.Kind, key, field []byte) (op quipu.Op, errText string) {
+func fieldWrite(p *planner, kind store.Kind, key, field []byte) (op store.Op, errText string) {
 	op.Kind = kind
 	if op.Name, errText = p.writableKey(key); errText == "" {
 		op.Member, errText = parseName("field", field)
@@ -40,7 +43,7 @@ func planHIncrBy(p *planner, args [][]byte) string {
 	if !ok {
 		return errNotInteger
 	}
-	op, errText := fieldWrite(p, quipu.KindAddField, args[1], args[2])
+	op, errText := fieldWrite(p, store.KindAddField, args[1], args[2])
 	if errText != "" {
 		return errText
 	}
@@ -49,7 +52,7 @@ func planHIncrBy(p *planner, args [][]byte) string {
 	return p.planSingle(op, renderHIncrBy)
 }
 
-func renderHIncrBy(rd *renderer, r *reply, results []quipu.Result) {
+func renderHIncrBy(rd *renderer, r *reply, results []store.Result) {
 	if results[r.first].Code == quipu.CodeNotInteger {
 		rd.out.error("ERR hash value is not an integer")
 		return
@@ -62,7 +65,7 @@ func planHIncrByFloat(p *planner, args [][]byte) string {
 	if errText != "" {
 		return errText
 	}
-	op, errText := fieldWrite(p, quipu.KindAddField, args[1], args[2])
+	op, errText := fieldWrite(p, store.KindAddField, args[1], args[2])
 	if errText != "" {
 		return errText
 	}

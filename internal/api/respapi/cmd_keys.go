@@ -3,7 +3,7 @@ package respapi
 import (
 	"math"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/store"
 )
 
@@ -18,7 +18,7 @@ func planMSetNX(p *planner, args [][]byte) string {
 	for i := first; i < len(p.burst.sub.Ops); i++ {
 		op := &p.burst.sub.Ops[i]
 		if seen[op.Name] { // if a key is repeated, its last value wins
-			op.Options = &quipu.Options{ID: op.ID()}
+			op.Options = &store.Options{ID: op.ID()}
 		}
 		seen[op.Name] = true
 	}
@@ -26,7 +26,7 @@ func planMSetNX(p *planner, args [][]byte) string {
 	return ""
 }
 
-func renderMSetNX(rd *renderer, r *reply, results []quipu.Result) {
+func renderMSetNX(rd *renderer, r *reply, results []store.Result) {
 	for _, res := range results[r.first : r.first+r.count] {
 		switch res.Code {
 		case quipu.CodeOK, quipu.CodeAborted: // keep looking for an operation that caused a failure
@@ -43,16 +43,16 @@ func renderMSetNX(rd *renderer, r *reply, results []quipu.Result) {
 
 // typeNames holds the Redis type of each kind of name.
 var typeNames = []string{
-	quipu.KindNone:    "none",
-	quipu.KindCounter: "string",
-	quipu.KindItems:   "set",
-	quipu.KindHash:    "hash",
+	store.KindNone:    "none",
+	store.KindCounter: "string",
+	store.KindItems:   "set",
+	store.KindHash:    "hash",
 }
 
-func typeName(k quipu.NameKind) string { return typeNames[k] }
+func typeName(k store.NameKind) string { return typeNames[k] }
 
 // planRename implements RENAME, and RENAMENX, which has a precondition.
-func planRename(precondition quipu.PreconditionKind, render renderFunc) planFunc {
+func planRename(precondition store.PreconditionKind, render renderFunc) planFunc {
 	return func(p *planner, args [][]byte) string {
 		name, errText := p.writableKey(args[1])
 		if errText != "" {
@@ -62,12 +62,12 @@ func planRename(precondition quipu.PreconditionKind, render renderFunc) planFunc
 		if errText != "" {
 			return errText
 		}
-		o := &quipu.Options{NewName: newName, If: quipu.Precondition{Kind: precondition}}
-		return p.planSingle(quipu.Op{Kind: quipu.KindRename, Name: name, Options: o}, render)
+		o := &store.Options{NewName: newName, If: store.Precondition{Kind: precondition}}
+		return p.planSingle(store.Op{Kind: store.KindRename, Name: name, Options: o}, render)
 	}
 }
 
-func renderRename(rd *renderer, r *reply, results []quipu.Result) {
+func renderRename(rd *renderer, r *reply, results []store.Result) {
 	if res := &results[r.first]; res.Code == quipu.CodeOK && !res.Existed {
 		rd.out.error(errNoSuchKey)
 		return
@@ -75,7 +75,7 @@ func renderRename(rd *renderer, r *reply, results []quipu.Result) {
 	renderOK(rd, r, results)
 }
 
-func renderRenameNX(rd *renderer, r *reply, results []quipu.Result) {
+func renderRenameNX(rd *renderer, r *reply, results []store.Result) {
 	res := &results[r.first]
 	if (res.Code == quipu.CodeOK || res.Code == quipu.CodePrecondition) && !res.Existed {
 		rd.out.error(errNoSuchKey)
@@ -98,7 +98,7 @@ const (
 func planExpire(unitMs int64, absolute bool) planFunc {
 	return func(p *planner, args [][]byte) string {
 		command := lowerKeyword(args[0])
-		expiry := quipu.Expiry{Mode: quipu.ExpirySet, Absolute: absolute}
+		expiry := store.Expiry{Mode: store.ExpirySet, Absolute: absolute}
 		var nx, xx, gt, lt bool
 		for _, a := range args[3:] {
 			switch lowerKeyword(a) {
@@ -136,21 +136,21 @@ func planExpire(unitMs int64, absolute bool) planFunc {
 
 		switch {
 		case nx:
-			expiry.Cond = quipu.ExpiryIfNone
+			expiry.Cond = store.ExpiryIfNone
 		case gt:
-			expiry.Cond = quipu.ExpiryIfLater
+			expiry.Cond = store.ExpiryIfLater
 		case lt:
-			expiry.Cond = quipu.ExpiryIfSooner
+			expiry.Cond = store.ExpiryIfSooner
 		case xx:
-			expiry.Cond = quipu.ExpiryIfSome
+			expiry.Cond = store.ExpiryIfSome
 		}
 		expiry.RequireExistingExpiry = xx && (gt || lt)
 		name, errText := p.writableKey(args[1])
 		if errText != "" {
 			return errText
 		}
-		o := &quipu.Options{Expiry: expiry}
-		return p.planSingle(quipu.Op{Kind: quipu.KindExpire, Name: name, Options: o}, renderChanged)
+		o := &store.Options{Expiry: expiry}
+		return p.planSingle(store.Op{Kind: store.KindExpire, Name: name, Options: o}, renderChanged)
 	}
 }
 
@@ -163,7 +163,7 @@ const (
 // planTTL implements TTL and its variants. unitMs is the reply's unit in milliseconds, and absolute is
 // true if the reply is a Unix time rather than a duration.
 func planTTL(unitMs int64, absolute bool) planFunc {
-	return perKey(quipu.KindStat, nil, renderOne(func(w *writer, res *quipu.Result) {
+	return perKey(store.KindStat, nil, renderOne(func(w *writer, res *store.Result) {
 		ms := res.ExpireAt
 		if !absolute {
 			ms = max(ms-res.Now, 1)
@@ -207,14 +207,14 @@ func planFlushDB(d *dispatcher, args [][]byte) string {
 	if errText := d.client.db.checkWritable(); errText != "" {
 		return errText
 	}
-	return d.planner.planSingle(quipu.Op{Kind: quipu.KindDropTenant}, renderOK)
+	return d.planner.planSingle(store.Op{Kind: store.KindDropTenant}, renderOK)
 }
 
 func planFlushAll(d *dispatcher, args [][]byte) string {
 	if errText := checkFlush(&d.server.cfg, args); errText != "" {
 		return errText
 	}
-	d.planner.planSingle(quipu.Op{Kind: quipu.KindDropAll}, renderOK)
+	d.planner.planSingle(store.Op{Kind: store.KindDropAll}, renderOK)
 	ops := d.burst.sub.Ops
 	ops[len(ops)-1].Tenant = "" // addOp set the tenant, but this operation has none
 	return ""

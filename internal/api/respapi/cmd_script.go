@@ -10,9 +10,8 @@ import (
 
 	"github.com/cespare/xxhash/v2"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/limit"
-	"github.com/quipudb/quipu/internal/naming"
 	"github.com/quipudb/quipu/internal/store"
 )
 
@@ -134,7 +133,7 @@ func planEval(proc procedure, access writeAccess) controlFunc {
 		}
 		if !d.planner.requestID.IsZero() {
 			ops := d.burst.sub.Ops
-			store.SetFingerprint(&ops[len(ops)-1], evalFingerprint(proc, args))
+			ops[len(ops)-1].Options.Fingerprint = evalFingerprint(proc, args)
 		}
 		return ""
 	}
@@ -222,7 +221,7 @@ func planTransactionCall(d *dispatcher, txn *transaction) string {
 			return "ERR " + c.name + " is not supported in a transaction that lists a set or a hash"
 		}
 		for _, key := range c.keys.of(args) {
-			if naming.IsValid(unsafeString(key)) { // otherwise only this command fails
+			if quipu.IsValidName(unsafeString(key)) { // otherwise only this command fails
 				keys = append(keys, key)
 			}
 		}
@@ -245,7 +244,7 @@ func planCall(p *planner, proc procedure, access writeAccess, keys, head, tail [
 	if len(keys) > limit.CallNames {
 		return fmt.Sprintf("ERR a script, or a transaction that lists a set or a hash, is limited to %d keys", limit.CallNames)
 	}
-	op := quipu.Op{Kind: store.KindCall}
+	op := store.Op{Kind: store.KindCall}
 	var names [8]string
 	call := store.Call{Names: names[:0]}
 	for _, key := range keys {
@@ -266,7 +265,7 @@ func planCall(p *planner, proc procedure, access writeAccess, keys, head, tail [
 	return p.planSingle(op, renderCall)
 }
 
-func renderCall(rd *renderer, r *reply, results []quipu.Result) {
+func renderCall(rd *renderer, r *reply, results []store.Result) {
 	switch code := results[r.first].Code; code {
 	case quipu.CodeOK, quipu.CodeAborted:
 	case quipu.CodeBusy, store.CodeDeferred:

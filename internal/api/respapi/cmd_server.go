@@ -8,9 +8,10 @@ import (
 	"strings"
 	"time"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/auth"
 	"github.com/quipudb/quipu/internal/limit"
+	"github.com/quipudb/quipu/internal/store"
 )
 
 // This file implements connection and server commands, such as HELLO, CLIENT and CONFIG.
@@ -81,7 +82,7 @@ func planHello(d *dispatcher, args [][]byte) string {
 		return errText
 	}
 	// Switch protocols only when rendering, so that earlier replies in the burst use the old protocol.
-	d.burst.addReply(reply{render: func(rd *renderer, _ *reply, _ []quipu.Result) {
+	d.burst.addReply(reply{render: func(rd *renderer, _ *reply, _ []store.Result) {
 		w := rd.out
 		if hasVersion {
 			w.resp3 = resp3
@@ -155,7 +156,7 @@ func planReset(d *dispatcher, _ [][]byte) string {
 	d.client.endTransaction()
 	d.client.settings = defaultSettings()
 	d.client.caller.Logout()
-	d.burst.addReply(reply{render: func(rd *renderer, _ *reply, _ []quipu.Result) {
+	d.burst.addReply(reply{render: func(rd *renderer, _ *reply, _ []store.Result) {
 		rd.out.resp3 = false
 		rd.out.simple("RESET")
 	}})
@@ -193,7 +194,7 @@ func planClient(d *dispatcher, args [][]byte) string {
 		return d.burst.replyRaw(func(w *writer) { w.int(d.client.id) })
 	case sub == "getname" && len(args) == 2:
 		if d.client.name == "" {
-			d.burst.addReply(reply{render: func(rd *renderer, _ *reply, _ []quipu.Result) { rd.out.null() }})
+			d.burst.addReply(reply{render: func(rd *renderer, _ *reply, _ []store.Result) { rd.out.null() }})
 			return ""
 		}
 		return d.burst.replyBulk(d.client.name)
@@ -234,7 +235,7 @@ func unknownSubcommand(command string, sub []byte) string {
 func replyClientInfo(b *burst, c *client) string {
 	text := fmt.Sprintf("id=%d addr=%s name=%s age=%d idle=0 flags=N db=%d tenant=%s",
 		c.id, c.addr, c.name, time.Since(c.opened)/time.Second, c.selectedDatabase(), c.db.tenant)
-	b.addReply(reply{text: text, render: func(rd *renderer, r *reply, _ []quipu.Result) {
+	b.addReply(reply{text: text, render: func(rd *renderer, r *reply, _ []store.Result) {
 		if rd.out.resp3 { // known only now, because the burst may contain HELLO
 			rd.out.verbatim(r.text + " resp=3\n")
 		} else {

@@ -6,7 +6,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/auth"
 	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/store"
@@ -106,7 +106,7 @@ func planExec(d *dispatcher, _ [][]byte) string {
 	}
 	if len(watches) > 0 && c.settings != before {
 		d.settingsInDoubt = true
-		d.burst.replies[exec].render = func(rd *renderer, r *reply, results []quipu.Result) {
+		d.burst.replies[exec].render = func(rd *renderer, r *reply, results []store.Result) {
 			if results[r.first].Code != quipu.CodeOK {
 				c.settings = before
 			}
@@ -129,7 +129,7 @@ func planTransaction(d *dispatcher, txn *transaction, watches []store.Watch) str
 	}
 	if len(watches) > 0 {
 		exec.flags |= flagWatched
-		d.planner.addOp(quipu.Op{Kind: quipu.KindStat, Name: watches[0].Name})
+		d.planner.addOp(store.Op{Kind: store.KindStat, Name: watches[0].Name})
 		b.sub.Ops[start.ops].Tenant = watches[0].Tenant
 	}
 	b.addReply(exec)
@@ -178,7 +178,7 @@ func planQueued(d *dispatcher, txn *transaction, watches []store.Watch) string {
 	return d.denial
 }
 
-func renderExec(rd *renderer, r *reply, results []quipu.Result) {
+func renderExec(rd *renderer, r *reply, results []store.Result) {
 	if r.flags&flagWatched != 0 {
 		switch c := results[r.first].Code; c {
 		case quipu.CodeOK:
@@ -204,16 +204,16 @@ func runWatch(ctx context.Context, b *barrierContext, args [][]byte) string {
 	if len(b.client.watches)+len(args)-1 > maxWatches {
 		return "ERR WATCH is limited to 1000 keys"
 	}
-	ops := make([]quipu.Op, 0, len(args)-1)
+	ops := make([]store.Op, 0, len(args)-1)
 	for _, a := range args[1:] {
 		name, errText := parseKey(a)
 		if errText != "" {
 			return errText
 		}
 		// Copy the name, because the watch outlives the read buffer that the name points into.
-		ops = append(ops, quipu.Op{Kind: quipu.KindStat, Tenant: b.client.db.tenant, Name: strings.Clone(name)})
+		ops = append(ops, store.Op{Kind: store.KindStat, Tenant: b.client.db.tenant, Name: strings.Clone(name)})
 	}
-	results := make([]quipu.Result, len(ops))
+	results := make([]store.Result, len(ops))
 	if err := b.server.cfg.Backend.Read(ctx, ops, results); err != nil {
 		return codeText(store.AsError(err).Code)
 	}
@@ -224,9 +224,9 @@ func runWatch(ctx context.Context, b *barrierContext, args [][]byte) string {
 	}
 	for i := range ops {
 		w := store.Watch{Tenant: ops[i].Tenant, Name: ops[i].Name}
-		w.If = quipu.Precondition{Kind: quipu.IfAbsent, Revision: results[i].Revision}
+		w.If = store.Precondition{Kind: store.IfAbsent, Revision: results[i].Revision}
 		if results[i].Existed {
-			w.If.Kind = quipu.IfRevision
+			w.If.Kind = store.IfRevision
 		}
 		b.client.watch(w)
 	}
@@ -243,7 +243,7 @@ func planUnwatch(d *dispatcher, _ [][]byte) string {
 
 // planOnce implements "QUIPU.ONCE id [REPLAYED] command...", which runs a write with a request ID.
 func planOnce(d *dispatcher, args [][]byte) string {
-	id, err := quipu.ParseRequestID(unsafeString(args[1]))
+	id, err := store.ParseRequestID(unsafeString(args[1]))
 	if err != nil {
 		return "ERR invalid request ID: " + err.Error()
 	}
@@ -271,7 +271,7 @@ func planOnce(d *dispatcher, args [][]byte) string {
 	}
 	d.planner.requestID = id
 	errText := d.planNested(c, inner)
-	d.planner.requestID = quipu.RequestID{}
+	d.planner.requestID = store.RequestID{}
 	if errText != "" {
 		return errText
 	}
@@ -291,7 +291,7 @@ func planOnce(d *dispatcher, args [][]byte) string {
 }
 
 // renderReplayed writes a two-element array: 1 for a replay or 0 otherwise, then the command's reply.
-func renderReplayed(rd *renderer, r *reply, results []quipu.Result) {
+func renderReplayed(rd *renderer, r *reply, results []store.Result) {
 	if rd.burst.sub.Ops[r.first].Kind == store.KindCall && results[r.first].Code != quipu.CodeOK {
 		rd.renderNested(r, results) // client libraries look for NOSCRIPT only at the top level
 		return

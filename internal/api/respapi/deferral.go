@@ -3,7 +3,7 @@ package respapi
 import (
 	"slices"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/reuse"
 	"github.com/quipudb/quipu/internal/store"
 )
@@ -70,7 +70,7 @@ func (d *deferral) endBurst(b *burst, n int) {
 
 // rewind removes the commands from the first deferred call onward from the burst, and returns them
 // to the unprocessed input. It never repeats a call that may have been applied.
-func (d *deferral) rewind(b *burst, in *input, results []quipu.Result) {
+func (d *deferral) rewind(b *burst, in *input, results []store.Result) {
 	var first *tailCall
 	for i := len(d.tail) - 1; i >= 0; i-- {
 		res := &results[len(results)-len(d.tail)+i]

@@ -9,7 +9,7 @@ import (
 	"sync/atomic"
 	"testing"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/auth/authtest"
 	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/pool"
@@ -32,7 +32,7 @@ func deferTails(t *testing.T, b Backend, allowed func() int) Backend {
 		b.Submit(&pool.Submission{Ops: s.Ops[:end], Groups: s.Groups, Done: func(head *pool.Submission) {
 			s.Results, s.Replies = head.Results, head.Replies
 			for range s.Ops[end:] {
-				s.Results, s.Replies = append(s.Results, quipu.Result{Code: store.CodeDeferred}), append(s.Replies, "")
+				s.Results, s.Replies = append(s.Results, store.Result{Code: store.CodeDeferred}), append(s.Replies, "")
 			}
 			s.Done(s)
 		}})

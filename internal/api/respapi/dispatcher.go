@@ -3,10 +3,11 @@ package respapi
 import (
 	"fmt"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/limit/budget"
 	"github.com/quipudb/quipu/internal/network/proxyline"
+	"github.com/quipudb/quipu/internal/store"
 )
 
 // dispatcher checks the parsed commands of one client, and adds each to the burst or to the open
@@ -65,7 +66,7 @@ const argOverhead = 64
 
 // maxOpBytes bounds the encoded size of an operation whose tenant, key, member and request ID have
 // the maximum length.
-const maxOpBytes = 2*argOverhead + 3*quipu.MaxNameBytes + quipu.MaxKeyBytes
+const maxOpBytes = 2*argOverhead + 3*quipu.MaxNameBytes + store.MaxKeyBytes
 
 // needsOwnBurst reports whether a command, or the open transaction, may fill most of a log entry.
 // Such a command must start a new burst, or it could be rejected as too large only because of the

@@ -1,6 +1,6 @@
 package respapi
 
-import "github.com/quipudb/quipu"
+import "github.com/quipudb/quipu/clients/go/quipu"
 
 // These error texts must match Redis 7.0 byte for byte.
 const (

@@ -6,7 +6,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/api/respapi/script"
 	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/store"
@@ -101,7 +101,7 @@ func TestScriptCacheEviction(t *testing.T) {
 // counterTx is a store.Tx in which every operation returns the same count.
 type counterTx struct{ store.Tx }
 
-func (counterTx) Do(_ []quipu.Op, _ bool, results []quipu.Result) { results[0].Value = quipu.Int(1000) }
+func (counterTx) Do(_ []store.Op, _ bool, results []store.Result) { results[0].Value = quipu.Int(1000) }
 
 func BenchmarkEvaluate(b *testing.B) {
 	const source = "local n = redis.call('INCR', KEYS[1]) if n == 1 then redis.call('EXPIRE', KEYS[1], ARGV[1]) end return n"

@@ -4,18 +4,19 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/naming"
 	"github.com/quipudb/quipu/internal/pool"
+	"github.com/quipudb/quipu/internal/store"
 )
 
 // expectRepliesAfter applies ops to a new server without using RESP, and then checks the replies to a script whose
 // commands are separated by semicolons. It returns the server's pool.
-func expectRepliesAfter(t *testing.T, ops []quipu.Op, script, want string) *pool.Pool {
+func expectRepliesAfter(t *testing.T, ops []store.Op, script, want string) *pool.Pool {
 	t.Helper()
 	var p *pool.Pool
 	addr, _ := startServer(t, false /* portable */, func(cfg *Config) { p = cfg.Backend.(*pool.Pool) })
-	results := make([]quipu.Result, len(ops))
+	results := make([]store.Result, len(ops))
 	p.Do(t.Context(), ops, nil, results)
 	for i := range results {
 		if err := results[i].Err(); err != nil {
@@ -30,10 +31,10 @@ func expectRepliesAfter(t *testing.T, ops []quipu.Op, script, want string) *pool
 
 // TestFractions checks that no command truncates a counter that has a fraction.
 func TestFractions(t *testing.T) {
-	id, _ := quipu.ParseRequestID("k")
-	ops := []quipu.Op{
-		{Kind: quipu.KindSet, Tenant: quipu.DefaultTenant, Name: "a", Value: quipu.Decimal{Whole: -2, Fraction: quipu.FractionScale / 4 * 3}},
-		{Kind: quipu.KindAdd, Tenant: quipu.DefaultTenant, Name: "a", Value: quipu.Int(1), Options: &quipu.Options{ID: id}},
+	id, _ := store.ParseRequestID("k")
+	ops := []store.Op{
+		{Kind: store.KindSet, Tenant: quipu.DefaultTenant, Name: "a", Value: quipu.NewDecimal(-2, quipu.FractionScale/4*3)},
+		{Kind: store.KindAdd, Tenant: quipu.DefaultTenant, Name: "a", Value: quipu.Int(1), Options: &store.Options{ID: id}},
 	}
 	const value, rejected = "$5 -0.25", "-" + errNotInteger
 	for script, want := range map[string]string{
@@ -53,9 +54,9 @@ func TestFractions(t *testing.T) {
 // TestHiddenNames checks that no command can see or change a hidden name, except by deleting its tenant.
 func TestHiddenNames(t *testing.T) {
 	const counter, set = naming.HiddenPrefix + "c", naming.HiddenPrefix + "s"
-	ops := []quipu.Op{
-		{Kind: quipu.KindSet, Tenant: quipu.DefaultTenant, Name: counter, Value: quipu.Int(1)},
-		{Kind: quipu.KindAddItem, Tenant: quipu.DefaultTenant, Name: set, Member: "i"},
+	ops := []store.Op{
+		{Kind: store.KindSet, Tenant: quipu.DefaultTenant, Name: counter, Value: quipu.Int(1)},
+		{Kind: store.KindAddItem, Tenant: quipu.DefaultTenant, Name: set, Member: "i"},
 	}
 	expectRepliesAfter(t, ops, "DBSIZE;RANDOMKEY;KEYS *;KEYS \x01*;SCAN 0;SCAN 0 MATCH \x01*", ":0 $-1 *0 *0 *2 $1 0 *0 *2 $1 0 *0")
 	for command := range strings.SplitSeq("GET @;MGET a @;INCR @;SET @ 1;MSET a 1 @ 1;DEL @;EXISTS @;TYPE @;TTL @;EXPIRE @ 1;WATCH @;"+
@@ -64,9 +65,9 @@ func TestHiddenNames(t *testing.T) {
 		expectRepliesAfter(t, ops, strings.ReplaceAll(command, "@", set), "-ERR invalid key: contains a control character")
 	}
 	for _, command := range []string{"FLUSHDB", "FLUSHALL"} {
-		results := make([]quipu.Result, 1)
+		results := make([]store.Result, 1)
 		p := expectRepliesAfter(t, ops, command, "+OK")
-		err := p.Read(t.Context(), []quipu.Op{{Kind: quipu.KindGet, Tenant: quipu.DefaultTenant, Name: counter}}, results)
+		err := p.Read(t.Context(), []store.Op{{Kind: store.KindGet, Tenant: quipu.DefaultTenant, Name: counter}}, results)
 		if err != nil || results[0].Existed {
 			t.Errorf("after %s: got %+v, %v; want no hidden counter", command, results[0], err)
 		}

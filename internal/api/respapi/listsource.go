@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 
-	"github.com/quipudb/quipu"
 	"github.com/quipudb/quipu/internal/api/respapi/script"
 	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/limit/budget"
@@ -13,7 +12,7 @@ import (
 
 // listSource supplies the data of a lister, and limits the cost of its listings.
 type listSource interface {
-	read(ctx context.Context, ops []quipu.Op, results []quipu.Result) error
+	read(ctx context.Context, ops []store.Op, results []store.Result) error
 	// list reads one page, whose entries the caller will match against pattern.
 	list(ctx context.Context, req store.ListRequest, pattern string) (store.ListPage, error)
 	// growReply makes room for n more bytes of reply while the caller holds another extra bytes. It
@@ -29,7 +28,7 @@ type storeSource struct {
 	heldBytes int // the connection's memory, excluding out
 }
 
-func (s *storeSource) read(ctx context.Context, ops []quipu.Op, results []quipu.Result) error {
+func (s *storeSource) read(ctx context.Context, ops []store.Op, results []store.Result) error {
 	return s.reader.Read(ctx, ops, results)
 }
 
@@ -70,7 +69,7 @@ const (
 
 var errListingLimit = errors.New("the listings are too large for a script or a transaction; use SSCAN or HSCAN outside of it")
 
-func (s *txSource) read(_ context.Context, ops []quipu.Op, results []quipu.Result) error {
+func (s *txSource) read(_ context.Context, ops []store.Op, results []store.Result) error {
 	s.tx.Do(ops, false /* allOrNothing */, results)
 	return nil
 }

@@ -4,7 +4,7 @@ import (
 	"encoding/json"
 	"strings"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 )
 
 // This file parses the decimal arguments of commands. docs/reference/resp.md lists the accepted forms.
@@ -23,7 +23,7 @@ func parseValue(b []byte) (d quipu.Decimal, errText string) {
 	if !hasOnlyNumberBytes(b) || !json.Valid(b) {
 		return d, errNotNumber
 	}
-	d, err := quipu.ParseDecimal(unsafeString(b))
+	d, err := quipu.RoundDecimal(unsafeString(b))
 	if err != nil {
 		return d, errNumberSize
 	}
@@ -33,7 +33,7 @@ func parseValue(b []byte) (d quipu.Decimal, errText string) {
 // parseIncrement parses an increment or a bound. Such an argument is always meant as a number, so "+1", "007" and ".5" are
 // accepted too. infinityText is the error text for an infinite number, which differs between Redis's commands.
 func parseIncrement(b []byte, infinityText string) (d quipu.Decimal, errText string) {
-	d, err := quipu.ParseDecimal(unsafeString(b))
+	d, err := quipu.RoundDecimal(unsafeString(b))
 	if err == nil {
 		return d, ""
 	}

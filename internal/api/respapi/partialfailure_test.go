@@ -5,8 +5,9 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/pool"
+	"github.com/quipudb/quipu/internal/store"
 )
 
 // faultyKeyBackend fails the operations on the keys in faultyKeys. It checks the replies when the
@@ -25,9 +26,9 @@ func newFaultyKeyBackend(b Backend) Backend {
 	}}}
 }
 
-func (faultyKeyBackend) TryRead([]quipu.Op, []quipu.Result) bool { return false }
+func (faultyKeyBackend) TryRead([]store.Op, []store.Result) bool { return false }
 
-func (b faultyKeyBackend) Read(ctx context.Context, ops []quipu.Op, results []quipu.Result) error {
+func (b faultyKeyBackend) Read(ctx context.Context, ops []store.Op, results []store.Result) error {
 	err := b.Backend.Read(ctx, ops, results)
 	injectFaults(ops, results)
 	return err
@@ -37,10 +38,10 @@ var faultyKeys = map[string]quipu.Code{
 	"late": quipu.CodeDeadline, "lost": quipu.CodeUnknown, "huge": quipu.CodeOverflow,
 }
 
-func injectFaults(ops []quipu.Op, results []quipu.Result) {
+func injectFaults(ops []store.Op, results []store.Result) {
 	for i := range ops {
 		if c := faultyKeys[ops[i].Name]; c != quipu.CodeOK {
-			results[i] = quipu.Result{Code: c}
+			results[i] = store.Result{Code: c}
 		}
 	}
 }

@@ -5,8 +5,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/quipudb/quipu"
-	"github.com/quipudb/quipu/internal/naming"
+	"github.com/quipudb/quipu/clients/go/quipu"
+	"github.com/quipudb/quipu/internal/store"
 )
 
 // This file holds the planner, and a plan function for each common shape of arguments.
@@ -18,7 +18,7 @@ type planner struct {
 	db    *selection
 	env   environment
 
-	requestID quipu.RequestID // set while planning the command inside QUIPU.ONCE
+	requestID store.RequestID // set while planning the command inside QUIPU.ONCE
 	inGroup   bool            // set while planning a transaction that is submitted as a group
 }
 
@@ -34,7 +34,7 @@ type environment interface {
 type planFunc func(p *planner, args [][]byte) string
 
 // addOp adds an operation on the selected tenant to the burst.
-func (p *planner) addOp(op quipu.Op) {
+func (p *planner) addOp(op store.Op) {
 	op.Tenant = p.db.tenant
 	if !p.requestID.IsZero() && !op.Kind.IsRead() {
 		op.Options = p.burst.withRequestID(op.Options, p.requestID)
@@ -51,7 +51,7 @@ func (p *planner) expectOps(n int, render renderFunc) {
 
 // keyFor validates the key of an operation of the given kind. For a write, it also checks that the
 // selected tenant accepts writes.
-func (p *planner) keyFor(kind quipu.Kind, key []byte) (name, errText string) {
+func (p *planner) keyFor(kind store.Kind, key []byte) (name, errText string) {
 	if !kind.IsRead() {
 		return p.writableKey(key)
 	}
@@ -67,7 +67,7 @@ func (p *planner) writableKey(key []byte) (name, errText string) {
 }
 
 // planSingle plans a command that consists of one operation.
-func (p *planner) planSingle(op quipu.Op, render renderFunc) string {
+func (p *planner) planSingle(op store.Op, render renderFunc) string {
 	p.burst.addReply(reply{render: render, first: len(p.burst.sub.Ops), count: 1})
 	p.addOp(op)
 	return ""
@@ -79,7 +79,7 @@ func parseKey(b []byte) (name, errText string) { return parseName("key", b) }
 // parseName is like parseKey for a key, a member or a field. noun says which, for the error text.
 func parseName(noun string, b []byte) (name, errText string) {
 	name = unsafeString(b)
-	if !naming.IsValid(name) {
+	if !quipu.IsValidName(name) {
 		reason := strings.TrimPrefix(quipu.ValidateName(string(b)).Error(), "name ")
 		return "", "ERR invalid " + noun + ": " + reason
 	}
@@ -88,7 +88,7 @@ func parseName(noun string, b []byte) (name, errText string) {
 
 // perKey plans a command of the form "NAME key...", with one operation per key. They share options,
 // which may be nil.
-func perKey(kind quipu.Kind, options *quipu.Options, render renderFunc) planFunc {
+func perKey(kind store.Kind, options *store.Options, render renderFunc) planFunc {
 	return func(p *planner, args [][]byte) string {
 		p.expectOps(len(args)-1, render)
 		for _, key := range args[1:] {
@@ -96,7 +96,7 @@ func perKey(kind quipu.Kind, options *quipu.Options, render renderFunc) planFunc
 			if errText != "" {
 				return errText
 			}
-			p.addOp(quipu.Op{Kind: kind, Name: name, Options: options})
+			p.addOp(store.Op{Kind: kind, Name: name, Options: options})
 		}
 		return ""
 	}
@@ -104,9 +104,9 @@ func perKey(kind quipu.Kind, options *quipu.Options, render renderFunc) planFunc
 
 // perMember plans a command of the form "NAME key member...", with one operation per member or
 // field.
-func perMember(kind quipu.Kind, render renderFunc) planFunc {
+func perMember(kind store.Kind, render renderFunc) planFunc {
 	noun := "member"
-	if kind.Accepts(quipu.ArgField) {
+	if kind.Accepts(store.ArgField) {
 		noun = "field"
 	}
 	return func(p *planner, args [][]byte) string {
@@ -120,7 +120,7 @@ func perMember(kind quipu.Kind, render renderFunc) planFunc {
 			if errText != "" {
 				return errText
 			}
-			p.addOp(quipu.Op{Kind: kind, Name: name, Member: member})
+			p.addOp(store.Op{Kind: kind, Name: name, Member: member})
 		}
 		return ""
 	}
@@ -128,9 +128,9 @@ func perMember(kind quipu.Kind, render renderFunc) planFunc {
 
 // Options that operations share. They must not be modified.
 var (
-	ifAbsent     = &quipu.Options{If: quipu.Precondition{Kind: quipu.IfAbsent}}
-	ifNew        = &quipu.Options{If: quipu.Precondition{Kind: quipu.IfItemAbsent}}
-	onlyCounter  = &quipu.Options{RequireKind: quipu.KindCounter}
-	onlyHash     = &quipu.Options{RequireKind: quipu.KindHash}
-	removeExpiry = &quipu.Options{Expiry: quipu.Expiry{Mode: quipu.ExpiryRemove}}
+	ifAbsent     = &store.Options{If: store.Precondition{Kind: store.IfAbsent}}
+	ifNew        = &store.Options{If: store.Precondition{Kind: store.IfItemAbsent}}
+	onlyCounter  = &store.Options{RequireKind: store.KindCounter}
+	onlyHash     = &store.Options{RequireKind: store.KindHash}
+	removeExpiry = &store.Options{Expiry: store.Expiry{Mode: store.ExpiryRemove}}
 )

@@ -1,8 +1,9 @@
 package respapi
 
 import (
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/limit"
+	"github.com/quipudb/quipu/internal/store"
 )
 
 // This file holds the renderer, and a render function for each common shape of reply.
@@ -20,20 +21,20 @@ type renderer struct {
 }
 
 // renderFunc writes r to rd.out. results holds the results of the entire burst.
-type renderFunc func(rd *renderer, r *reply, results []quipu.Result)
+type renderFunc func(rd *renderer, r *reply, results []store.Result)
 
 // render writes all replies of the burst.
-func (rd *renderer) render(results []quipu.Result) {
+func (rd *renderer) render(results []store.Result) {
 	rd.renderRange(0, len(rd.burst.replies), results)
 }
 
 // renderNested writes the replies nested in r, which must be the reply being rendered.
-func (rd *renderer) renderNested(r *reply, results []quipu.Result) {
+func (rd *renderer) renderNested(r *reply, results []store.Result) {
 	first := rd.index + 1
 	rd.renderRange(first, first+r.nested, results)
 }
 
-func (rd *renderer) renderRange(first, end int, results []quipu.Result) {
+func (rd *renderer) renderRange(first, end int, results []store.Result) {
 	for i := first; i < end; i++ {
 		r := &rd.burst.replies[i]
 		rd.index = i
@@ -43,7 +44,7 @@ func (rd *renderer) renderRange(first, end int, results []quipu.Result) {
 }
 
 // renderIfFailed writes an error reply and returns true if any operation of r failed.
-func (rd *renderer) renderIfFailed(r *reply, results []quipu.Result) bool {
+func (rd *renderer) renderIfFailed(r *reply, results []store.Result) bool {
 	code := quipu.CodeOK
 	for _, res := range results[r.first : r.first+r.count] {
 		if code == quipu.CodeOK || code == quipu.CodeAborted && res.Code != quipu.CodeOK {
@@ -61,7 +62,7 @@ func (rd *renderer) renderIfFailed(r *reply, results []quipu.Result) bool {
 // After WATCH, the command's other operations may have been applied. The
 // usual reply would then wrongly imply that nothing changed, so the reply is UNKNOWN instead.
 // It is also UNKNOWN if the outcome of any operation is unknown.
-func (rd *renderer) renderFailure(c quipu.Code, r *reply, results []quipu.Result) {
+func (rd *renderer) renderFailure(c quipu.Code, r *reply, results []store.Result) {
 	prefix := ""
 	for i := r.first; i < r.first+r.count; i++ {
 		applied := results[i].Code == quipu.CodeOK && !rd.burst.sub.Ops[i].Kind.IsRead()
@@ -98,17 +99,17 @@ func (rd *renderer) reserveForReply(n int) bool {
 	return true
 }
 
-func renderError(rd *renderer, r *reply, _ []quipu.Result)  { rd.out.error(r.text) }
-func renderSimple(rd *renderer, r *reply, _ []quipu.Result) { rd.out.simple(r.text) }
-func renderBulk(rd *renderer, r *reply, _ []quipu.Result)   { rd.out.bulk(r.text) }
-func renderRaw(rd *renderer, r *reply, _ []quipu.Result)    { rd.out.buf = append(rd.out.buf, r.text...) }
+func renderError(rd *renderer, r *reply, _ []store.Result)  { rd.out.error(r.text) }
+func renderSimple(rd *renderer, r *reply, _ []store.Result) { rd.out.simple(r.text) }
+func renderBulk(rd *renderer, r *reply, _ []store.Result)   { rd.out.bulk(r.text) }
+func renderRaw(rd *renderer, r *reply, _ []store.Result)    { rd.out.buf = append(rd.out.buf, r.text...) }
 
 // resultWriter writes the reply for one successful operation.
-type resultWriter func(w *writer, res *quipu.Result)
+type resultWriter func(w *writer, res *store.Result)
 
 // renderOne returns a function that writes the reply of a command with one operation.
 func renderOne(write resultWriter) renderFunc {
-	return func(rd *renderer, r *reply, results []quipu.Result) {
+	return func(rd *renderer, r *reply, results []store.Result) {
 		if !rd.renderIfFailed(r, results) {
 			write(rd.out, &results[r.first])
 		}
@@ -117,7 +118,7 @@ func renderOne(write resultWriter) renderFunc {
 
 // renderEach returns a function that writes an array with one element per operation.
 func renderEach(write resultWriter) renderFunc {
-	return func(rd *renderer, r *reply, results []quipu.Result) {
+	return func(rd *renderer, r *reply, results []store.Result) {
 		if rd.renderIfFailed(r, results) {
 			return
 		}
@@ -129,8 +130,8 @@ func renderEach(write resultWriter) renderFunc {
 }
 
 // renderCountIf returns a function that writes the number of results that satisfy match.
-func renderCountIf(match func(*quipu.Result) bool) renderFunc {
-	return func(rd *renderer, r *reply, results []quipu.Result) {
+func renderCountIf(match func(*store.Result) bool) renderFunc {
+	return func(rd *renderer, r *reply, results []store.Result) {
 		if rd.renderIfFailed(r, results) {
 			return
 		}
@@ -145,28 +146,28 @@ func renderCountIf(match func(*quipu.Result) bool) renderFunc {
 }
 
 var (
-	renderOK      = renderOne(func(w *writer, _ *quipu.Result) { w.simple("OK") })
-	renderType    = renderOne(func(w *writer, res *quipu.Result) { w.simple(typeName(res.Kind)) })
-	renderCount   = renderOne(func(w *writer, res *quipu.Result) { w.int(res.Value.Whole) })
-	renderSum     = renderOne(func(w *writer, res *quipu.Result) { w.bulkDecimal(res.Value) })
-	renderGet     = renderOne(func(w *writer, res *quipu.Result) { w.valueIf(res.Existed, res.Value) })
-	renderOld     = renderOne(func(w *writer, res *quipu.Result) { w.valueIf(res.Existed, res.Old) })
-	renderStrLen  = renderOne(func(w *writer, res *quipu.Result) { w.lengthIf(res.Existed, res.Value) })
-	renderHGet    = renderOne(func(w *writer, res *quipu.Result) { w.valueIf(res.MemberExisted, res.Value) })
-	renderHStrLen = renderOne(func(w *writer, res *quipu.Result) { w.lengthIf(res.MemberExisted, res.Value) })
+	renderOK      = renderOne(func(w *writer, _ *store.Result) { w.simple("OK") })
+	renderType    = renderOne(func(w *writer, res *store.Result) { w.simple(typeName(res.Kind)) })
+	renderCount   = renderOne(func(w *writer, res *store.Result) { w.int(res.Value.Floor()) })
+	renderSum     = renderOne(func(w *writer, res *store.Result) { w.bulkDecimal(res.Value) })
+	renderGet     = renderOne(func(w *writer, res *store.Result) { w.valueIf(res.Existed, res.Value) })
+	renderOld     = renderOne(func(w *writer, res *store.Result) { w.valueIf(res.Existed, res.Old) })
+	renderStrLen  = renderOne(func(w *writer, res *store.Result) { w.lengthIf(res.Existed, res.Value) })
+	renderHGet    = renderOne(func(w *writer, res *store.Result) { w.valueIf(res.MemberExisted, res.Value) })
+	renderHStrLen = renderOne(func(w *writer, res *store.Result) { w.lengthIf(res.MemberExisted, res.Value) })
 
-	renderMGet       = renderEach(func(w *writer, res *quipu.Result) { w.valueIf(res.Kind == quipu.KindCounter, res.Value) })
-	renderHMGet      = renderEach(func(w *writer, res *quipu.Result) { w.valueIf(res.MemberExisted, res.Value) })
-	renderSMIsMember = renderEach(func(w *writer, res *quipu.Result) { w.oneIf(res.MemberExisted) })
+	renderMGet       = renderEach(func(w *writer, res *store.Result) { w.valueIf(res.Kind == store.KindCounter, res.Value) })
+	renderHMGet      = renderEach(func(w *writer, res *store.Result) { w.valueIf(res.MemberExisted, res.Value) })
+	renderSMIsMember = renderEach(func(w *writer, res *store.Result) { w.oneIf(res.MemberExisted) })
 
-	renderExisted      = renderCountIf(func(res *quipu.Result) bool { return res.Existed })
-	renderChanged      = renderCountIf(func(res *quipu.Result) bool { return res.Changed })
-	renderMembersFound = renderCountIf(func(res *quipu.Result) bool { return res.MemberExisted })
-	renderMembersAdded = renderCountIf(func(res *quipu.Result) bool { return !res.MemberExisted })
+	renderExisted      = renderCountIf(func(res *store.Result) bool { return res.Existed })
+	renderChanged      = renderCountIf(func(res *store.Result) bool { return res.Changed })
+	renderMembersFound = renderCountIf(func(res *store.Result) bool { return res.MemberExisted })
+	renderMembersAdded = renderCountIf(func(res *store.Result) bool { return !res.MemberExisted })
 )
 
 // renderApplied writes 1 if a conditional write was applied, and 0 if its precondition was false.
-func renderApplied(rd *renderer, r *reply, results []quipu.Result) {
+func renderApplied(rd *renderer, r *reply, results []store.Result) {
 	if code := results[r.first].Code; code == quipu.CodeOK || code == quipu.CodePrecondition {
 		rd.out.oneIf(code == quipu.CodeOK)
 	} else {

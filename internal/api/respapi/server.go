@@ -44,7 +44,6 @@ import (
 
 	"golang.org/x/time/rate"
 
-	"github.com/quipudb/quipu"
 	"github.com/quipudb/quipu/internal/api/respapi/cursor"
 	"github.com/quipudb/quipu/internal/auth"
 	"github.com/quipudb/quipu/internal/limit"
@@ -229,7 +228,7 @@ func (s *Server) reader(stale bool) store.Reader {
 	return s.cfg.Backend
 }
 
-func (s *Server) read(reader store.Reader, ops []quipu.Op, results []quipu.Result) error {
+func (s *Server) read(reader store.Reader, ops []store.Op, results []store.Result) error {
 	if reader.TryRead(ops, results) {
 		return nil
 	}

@@ -6,7 +6,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/limit/budget"
 	"github.com/quipudb/quipu/internal/pool"
 	"github.com/quipudb/quipu/internal/store"
@@ -158,7 +158,7 @@ func (s *session) submission() *pool.Submission {
 }
 
 // render completes the burst and writes its replies.
-func (s *session) render(results []quipu.Result) {
+func (s *session) render(results []store.Result) {
 	s.deferral.rewind(&s.burst, &s.in, results)
 	s.dispatcher.recordCommands()
 	if observe := s.server.cfg.Observe; observe != nil && len(s.burst.sub.Ops) > 0 {
@@ -192,7 +192,7 @@ func (s *session) runBarrier(barrier *command, args [][]byte) {
 func (s *session) runWithinRateLimit(ctx context.Context, barrier *command, args [][]byte) string {
 	cfg, db := &s.server.cfg, &s.client.db
 	if barrier.flags&cmdRead != 0 || barrier.keys.first > 0 {
-		if err := cfg.Limits.Admit([]quipu.Op{{Tenant: db.tenant}}); err != nil {
+		if err := cfg.Limits.Admit([]store.Op{{Tenant: db.tenant}}); err != nil {
 			return rateLimitPrefix + err.Error()
 		}
 	}

@@ -7,7 +7,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/pool"
 	"github.com/quipudb/quipu/internal/store"
 	"github.com/quipudb/quipu/internal/testutil/memshards"
@@ -126,7 +126,7 @@ func TestShardedBurstsFit(t *testing.T) {
 	long := strings.Repeat("x", quipu.MaxNameBytes)
 	pipeline := "SELECT " + long + "\r\n"
 	for range 300 {
-		sadd := "QUIPU.ONCE " + long[:quipu.MaxKeyBytes] + " SADD " + long + strings.Repeat(" m", 1+rng.IntN(1<<rng.IntN(9)))
+		sadd := "QUIPU.ONCE " + long[:store.MaxKeyBytes] + " SADD " + long + strings.Repeat(" m", 1+rng.IntN(1<<rng.IntN(9)))
 		pipeline += []string{sadd, "MULTI\r\n" + sadd + "\r\nEXEC", "DEL" + strings.Repeat(" k", 1+rng.IntN(900))}[rng.IntN(3)] + "\r\n"
 	}
 	s.in.buf = []byte(pipeline)

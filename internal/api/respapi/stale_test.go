@@ -5,7 +5,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/store"
 )
 
@@ -13,7 +13,7 @@ import (
 // local state is an hour old. Writes succeed, so that the test can set up data.
 type partitionedBackend struct{ Backend }
 
-func (partitionedBackend) TryRead([]quipu.Op, []quipu.Result) bool { return false }
+func (partitionedBackend) TryRead([]store.Op, []store.Result) bool { return false }
 func (partitionedBackend) WhenCurrent(_ time.Duration, done func(error)) {
 	go done(quipu.ErrNoMajority)
 }
@@ -21,7 +21,7 @@ func (partitionedBackend) Size(context.Context, string) (int64, error) { return 
 func (partitionedBackend) Random(context.Context, string) (string, bool, error) {
 	return "", false, quipu.ErrNoMajority
 }
-func (partitionedBackend) Read(context.Context, []quipu.Op, []quipu.Result) error {
+func (partitionedBackend) Read(context.Context, []store.Op, []store.Result) error {
 	return quipu.ErrNoMajority
 }
 func (partitionedBackend) List(context.Context, store.ListRequest) (store.ListPage, error) {

@@ -6,9 +6,10 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/pool"
+	"github.com/quipudb/quipu/internal/store"
 	"github.com/quipudb/quipu/internal/testutil/memstore"
 )
 
@@ -28,7 +29,7 @@ func TestRateLimit(t *testing.T) {
 		c := dialLimited(t, portable, limits)
 		roundTrip(t, c, "SET c 5\r\nWATCH c")
 		limits.Set(limit.PerTenant{quipu.DefaultTenant: 1}, nil)
-		debt := make([]quipu.Op, 10_000) // outlasts the test
+		debt := make([]store.Op, 10_000) // outlasts the test
 		for i := range debt {
 			debt[i].Tenant = quipu.DefaultTenant
 		}

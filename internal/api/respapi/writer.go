@@ -4,7 +4,7 @@ import (
 	"strconv"
 	"sync/atomic"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 )
 
 // writer encodes replies into a buffer, in RESP2 or RESP3.
@@ -52,7 +52,7 @@ func (w *writer) bulk(s string) {
 // request ID of an add that was made over HTTP or with INCRBYFLOAT. It is then written as a bulk string, rather than truncated.
 func (w *writer) sum(d quipu.Decimal) {
 	if d.IsInteger() {
-		w.int(d.Whole)
+		w.int(d.Floor())
 	} else {
 		w.bulkDecimal(d)
 	}

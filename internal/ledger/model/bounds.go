@@ -4,11 +4,12 @@ import (
 	"math"
 	"math/big"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
+	"github.com/quipudb/quipu/internal/store"
 )
 
 // addWithinBounds returns value+delta, subject to the bounds in o and the range of a counter.
-func addWithinBounds(value, delta quipu.Decimal, o *quipu.Options) (quipu.Decimal, quipu.Code) {
+func addWithinBounds(value, delta quipu.Decimal, o *store.Options) (quipu.Decimal, quipu.Code) {
 	lower, upper, largest := o.Lower, o.Upper, quipu.Int(math.MaxInt64)
 	if o.Saturate && !o.Clamp { // widen the range to include the value
 		if lower != nil && value.Cmp(*lower) < 0 {
@@ -29,7 +30,7 @@ func addWithinBounds(value, delta quipu.Decimal, o *quipu.Options) (quipu.Decima
 	case lower != nil && total.Cmp(units(*lower)) < 0:
 		return saturateOr(*lower, o, quipu.CodeOutOfBounds)
 	case whole.IsInt64():
-		return quipu.Decimal{Whole: whole.Int64(), Fraction: fraction.Uint64()}, quipu.CodeOK
+		return quipu.NewDecimal(whole.Int64(), fraction.Uint64()), quipu.CodeOK
 	case whole.Sign() > 0:
 		return saturateOr(largest, o, quipu.CodeOverflow)
 	default:
@@ -39,11 +40,11 @@ func addWithinBounds(value, delta quipu.Decimal, o *quipu.Options) (quipu.Decima
 
 // units returns d times quipu.FractionScale.
 func units(d quipu.Decimal) *big.Int {
-	n := new(big.Int).Mul(big.NewInt(d.Whole), big.NewInt(quipu.FractionScale))
-	return n.Add(n, new(big.Int).SetUint64(d.Fraction))
+	n := new(big.Int).Mul(big.NewInt(d.Floor()), big.NewInt(quipu.FractionScale))
+	return n.Add(n, new(big.Int).SetUint64(d.Fraction()))
 }
 
-func saturateOr(limit quipu.Decimal, o *quipu.Options, code quipu.Code) (quipu.Decimal, quipu.Code) {
+func saturateOr(limit quipu.Decimal, o *store.Options, code quipu.Code) (quipu.Decimal, quipu.Code) {
 	if o.Saturate || o.Clamp {
 		return limit, quipu.CodeOK
 	}

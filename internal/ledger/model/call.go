@@ -3,15 +3,15 @@ package model
 import (
 	"errors"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/store"
 )
 
 // applyCall runs a procedure directly on the model. It leaves the reply in m.reply. The model does not enforce
 // limit.EffectsBytes, which depends on the encoding.
-func (m *Model) applyCall(op *quipu.Op) quipu.Result {
-	res := quipu.Result{Now: m.time, Revision: m.opNumber}
+func (m *Model) applyCall(op *store.Op) store.Result {
+	res := store.Result{Now: m.time, Revision: m.opNumber}
 	var call store.Call
 	switch {
 	case m.Evaluator == nil:
@@ -44,14 +44,14 @@ type tx struct {
 
 func (t tx) Now() int64 { return t.m.time }
 
-func (t tx) Do(ops []quipu.Op, allOrNothing bool, results []quipu.Result) {
+func (t tx) Do(ops []store.Op, allOrNothing bool, results []store.Result) {
 	var before *Model
 	if allOrNothing {
 		before = t.m.snapshot()
 	}
 	for i := range ops {
 		if op := &ops[i]; op.Tenant != t.tenant || !op.ID().IsZero() || op.Name == "" {
-			results[i] = quipu.Result{Code: quipu.CodeInvalid}
+			results[i] = store.Result{Code: quipu.CodeInvalid}
 		} else {
 			results[i] = t.m.applyOp(op)
 		}

@@ -15,7 +15,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/naming"
 	"github.com/quipudb/quipu/internal/store"
 )
@@ -52,7 +52,7 @@ type tenant struct {
 
 // entry is the state of a counter, item set or hash.
 type entry struct {
-	kind     quipu.NameKind
+	kind     store.NameKind
 	value    quipu.Decimal
 	items    map[string]bool
 	fields   map[string]quipu.Decimal
@@ -67,8 +67,8 @@ type idKey struct {
 
 // idRecord is the operation and result stored under a request ID.
 type idRecord struct {
-	op     quipu.Op // without the ID; a KindImportID describes the original operation
-	result quipu.Result
+	op     store.Op // without the ID; a KindImportID describes the original operation
+	result store.Result
 	reply  string
 }
 
@@ -122,7 +122,7 @@ func (m *Model) Advance(timestamp int64) {
 	m.time = max(m.time, timestamp-m.rewind)
 	m.watermark = max(m.watermark, m.time-m.settings.RetentionMs)
 	maps.DeleteFunc(m.uuidIDs, func(k idKey, _ idRecord) bool {
-		id := quipu.RequestID{Key: k.key, IsUUIDv7: true}
+		id := store.RequestID{Key: k.key, IsUUIDv7: true}
 		return id.Time() <= m.watermark
 	})
 	if m.idGeneration == 0 {
@@ -215,7 +215,7 @@ func (m *Model) applyRecord(r *store.Record) store.RecordResult {
 		overflows.PrevRevision = e.revision
 	}
 	position := uint32(0)
-	for _, run := range append([]store.Run{{Delta: r.Op.Value.Whole, Times: r.Times}}, r.ExtraRuns...) {
+	for _, run := range append([]store.Run{{Delta: r.Op.Value.Floor(), Times: r.Times}}, r.ExtraRuns...) {
 		for range run.Times {
 			m.opNumber++
 			op := r.Op
@@ -247,7 +247,7 @@ func (m *Model) applyRecord(r *store.Record) store.RecordResult {
 }
 
 // applyWithReply is like applyOnce, but also returns the reply of a call.
-func (m *Model) applyWithReply(op *quipu.Op) store.RecordResult {
+func (m *Model) applyWithReply(op *store.Op) store.RecordResult {
 	m.reply = ""
 	res := m.applyOnce(op)
 	return store.RecordResult{Result: res, Reply: m.reply}
@@ -255,7 +255,7 @@ func (m *Model) applyWithReply(op *quipu.Op) store.RecordResult {
 
 // applyOnce applies an operation and records its request ID, if it has one. A retry returns the
 // original result instead.
-func (m *Model) applyOnce(op *quipu.Op) quipu.Result {
+func (m *Model) applyOnce(op *store.Op) store.Result {
 	id := op.ID()
 	if id.IsZero() {
 		return m.applyOp(op)
@@ -280,10 +280,10 @@ func (m *Model) applyOnce(op *quipu.Op) quipu.Result {
 
 // isIDExpired reports whether op's request ID is too old to deduplicate. The age of an opaque key is
 // known only for KindImportID, which carries the time of the ID's first use.
-func (m *Model) isIDExpired(op *quipu.Op) bool {
+func (m *Model) isIDExpired(op *store.Op) bool {
 	id := op.ID()
 	if !id.IsUUIDv7 && op.Kind == store.KindImportID {
-		return store.NewReceipt(op, quipu.Result{}).Result.Now <= m.time-m.settings.RetentionMs
+		return store.NewReceipt(op, store.Result{}).Result.Now <= m.time-m.settings.RetentionMs
 	}
 	return id.IsUUIDv7 && id.Time() <= m.watermark
 }
@@ -298,7 +298,7 @@ const (
 )
 
 // lookupID returns the status of op's request ID and, for a retry, its record.
-func (m *Model) lookupID(op *quipu.Op) (idStatus, idRecord) {
+func (m *Model) lookupID(op *store.Op) (idStatus, idRecord) {
 	id := op.ID()
 	key := idKey{op.Tenant, op.Name, id.Key, id.Ordinal}
 	stored, ok := m.uuidIDs[key]
@@ -316,26 +316,26 @@ func (m *Model) lookupID(op *quipu.Op) (idStatus, idRecord) {
 	return idSameOp, stored
 }
 
-func sameOperation(a, b *quipu.Op) bool {
+func sameOperation(a, b *store.Op) bool {
 	if a.Kind == store.KindImportID || b.Kind == store.KindImportID {
-		receipt := store.NewReceipt(a, quipu.Result{})
+		receipt := store.NewReceipt(a, store.Result{})
 		return receipt.Matches(b)
 	}
 	if a.Kind == store.KindCall && b.Kind == store.KindCall {
 		return store.Fingerprint(a) == store.Fingerprint(b)
 	}
 	x, y := *a.Options, *b.Options
-	x.ID, y.ID = quipu.RequestID{}, quipu.RequestID{}
+	x.ID, y.ID = store.RequestID{}, store.RequestID{}
 	return a.Kind == b.Kind && a.Member == b.Member && a.Value == b.Value && reflect.DeepEqual(x, y)
 }
 
-func (m *Model) recordID(op *quipu.Op, res quipu.Result) {
+func (m *Model) recordID(op *store.Op, res store.Result) {
 	id := op.ID()
 	key := idKey{strings.Clone(op.Tenant), strings.Clone(op.Name), strings.Clone(id.Key), id.Ordinal}
 	o := *op.Options
-	o.ID, o.NewName = quipu.RequestID{}, strings.Clone(o.NewName)
+	o.ID, o.NewName = store.RequestID{}, strings.Clone(o.NewName)
 	receipt := store.NewReceipt(op, res)
-	stored := idRecord{op: quipu.Op{Kind: op.Kind, Member: strings.Clone(op.Member), Value: op.Value, Options: &o}, result: receipt.Result}
+	stored := idRecord{op: store.Op{Kind: op.Kind, Member: strings.Clone(op.Member), Value: op.Value, Options: &o}, result: receipt.Result}
 	store.SetPayload(&stored.op, strings.Clone(store.Payload(op)))
 	if stored.reply = receipt.Reply; op.Kind == store.KindCall {
 		stored.reply = m.reply
@@ -389,7 +389,7 @@ func (m *Model) applyGroup(g *store.Group, records []store.Record, results []sto
 	}
 	if !replay {
 		for _, w := range g.Watches {
-			if !m.meetsPrecondition(&quipu.Op{Tenant: w.Tenant, Name: w.Name}, w.If) {
+			if !m.meetsPrecondition(&store.Op{Tenant: w.Tenant, Name: w.Name}, w.If) {
 				rejectAll(quipu.CodePrecondition)
 				return
 			}
@@ -494,16 +494,16 @@ func (t *tenant) visibleCount() (n int64) {
 	return n
 }
 
-func (m *Model) meetsPrecondition(op *quipu.Op, p quipu.Precondition) bool {
+func (m *Model) meetsPrecondition(op *store.Op, p store.Precondition) bool {
 	e := m.find(op.Tenant, op.Name)
 	switch p.Kind {
-	case quipu.IfRevision:
+	case store.IfRevision:
 		return e != nil && e.revision == p.Revision
-	case quipu.IfExists:
+	case store.IfExists:
 		return e != nil
-	case quipu.IfItemAbsent:
+	case store.IfItemAbsent:
 		return e == nil || !m.hasItem(op, e)
-	case quipu.IfAbsent:
+	case store.IfAbsent:
 		if e != nil {
 			return false
 		}
@@ -517,11 +517,11 @@ func (m *Model) meetsPrecondition(op *quipu.Op, p quipu.Precondition) bool {
 }
 
 // hasItem reports whether the new name of a rename exists, or else whether e has the field or item of op.
-func (m *Model) hasItem(op *quipu.Op, e *entry) bool {
+func (m *Model) hasItem(op *store.Op, e *entry) bool {
 	switch {
-	case op.Kind == quipu.KindRename:
+	case op.Kind == store.KindRename:
 		return m.find(op.Tenant, op.Options.NewName) != nil
-	case op.Kind.Accepts(quipu.ArgField):
+	case op.Kind.Accepts(store.ArgField):
 		_, ok := e.fields[op.Member]
 		return ok
 	default:
@@ -530,15 +530,15 @@ func (m *Model) hasItem(op *quipu.Op, e *entry) bool {
 }
 
 // currentResult returns a result that describes the current state of op's name and field.
-func (m *Model) currentResult(op *quipu.Op) quipu.Result {
-	res := quipu.Result{Now: m.time, Revision: m.opNumber}
+func (m *Model) currentResult(op *store.Op) store.Result {
+	res := store.Result{Now: m.time, Revision: m.opNumber}
 	if e := m.find(op.Tenant, op.Name); e != nil {
 		res.Existed = true
 		res.Kind = e.kind
 		res.Revision = e.revision
 		res.ExpireAt = e.expireAt
-		value := quipu.Decimal{Whole: e.size(), Fraction: e.value.Fraction}
-		if op.Kind.Accepts(quipu.ArgField) {
+		value := quipu.NewDecimal(e.size(), e.value.Fraction())
+		if op.Kind.Accepts(store.ArgField) {
 			value = e.fields[op.Member]
 		}
 		res.Value, res.Old = value, value
@@ -548,48 +548,48 @@ func (m *Model) currentResult(op *quipu.Op) quipu.Result {
 
 // size returns the whole part of a counter's value, or the number of items or fields.
 func (e *entry) size() int64 {
-	if e.kind != quipu.KindCounter {
+	if e.kind != store.KindCounter {
 		return int64(len(e.items) + len(e.fields))
 	}
-	return e.value.Whole
+	return e.value.Floor()
 }
 
-func (m *Model) reject(op *quipu.Op, code quipu.Code) quipu.Result {
+func (m *Model) reject(op *store.Op, code quipu.Code) store.Result {
 	res := m.currentResult(op)
 	res.Code = code
 	return res
 }
 
 // requiredKind returns the kind that an existing name must have for op, or KindNone for any kind.
-func requiredKind(op *quipu.Op) quipu.NameKind {
+func requiredKind(op *store.Op) store.NameKind {
 	switch op.Kind {
-	case quipu.KindGet, quipu.KindAdd, quipu.KindReset:
-		return quipu.KindCounter
-	case quipu.KindCount, quipu.KindHasItem, quipu.KindAddItem, quipu.KindRemoveItem:
-		return quipu.KindItems
-	case quipu.KindGetField, quipu.KindAddField, quipu.KindSetField, quipu.KindRemoveField:
-		return quipu.KindHash
-	case quipu.KindSet:
+	case store.KindGet, store.KindAdd, store.KindReset:
+		return store.KindCounter
+	case store.KindCount, store.KindHasItem, store.KindAddItem, store.KindRemoveItem:
+		return store.KindItems
+	case store.KindGetField, store.KindAddField, store.KindSetField, store.KindRemoveField:
+		return store.KindHash
+	case store.KindSet:
 		if op.Options == nil || !op.Options.Replace {
-			return quipu.KindCounter
+			return store.KindCounter
 		}
 	}
-	return quipu.KindNone
+	return store.KindNone
 }
 
 // applyOp applies op as operation m.opNumber. It ignores the request ID.
-func (m *Model) applyOp(op *quipu.Op) quipu.Result {
+func (m *Model) applyOp(op *store.Op) store.Result {
 	o := op.Options
 	if o == nil {
-		o = &quipu.Options{}
+		o = &store.Options{}
 	}
 	switch op.Kind {
-	case quipu.KindDropTenant:
+	case store.KindDropTenant:
 		return m.dropTenant(op.Tenant)
-	case quipu.KindDropAll:
+	case store.KindDropAll:
 		return m.dropAll()
 	case store.KindImportID:
-		return quipu.Result{Now: m.time, Revision: m.opNumber}
+		return store.Result{Now: m.time, Revision: m.opNumber}
 	case store.KindCall:
 		return m.applyCall(op)
 	}
@@ -599,60 +599,60 @@ func (m *Model) applyOp(op *quipu.Op) quipu.Result {
 	res := m.currentResult(op)
 	e := m.find(op.Tenant, op.Name)
 	if e != nil {
-		if k := requiredKind(op); k != quipu.KindNone && e.kind != k {
+		if k := requiredKind(op); k != store.KindNone && e.kind != k {
 			return m.reject(op, quipu.CodeWrongKind)
 		}
-		if o.RequireKind != quipu.KindNone && e.kind != o.RequireKind {
+		if o.RequireKind != store.KindNone && e.kind != o.RequireKind {
 			return m.reject(op, quipu.CodeWrongKind)
 		}
 	}
 	if m.exceedsMaxNames(op) {
 		return m.reject(op, quipu.CodeTooManyNames)
 	}
-	if op.IntegerOnly && res.Value.Fraction != 0 && !op.Kind.IsRead() {
+	if op.IntegerOnly && res.Value.Fraction() != 0 && !op.Kind.IsRead() {
 		return m.reject(op, quipu.CodeNotInteger)
 	}
 	switch op.Kind {
-	case quipu.KindGet, quipu.KindStat, quipu.KindCount:
+	case store.KindGet, store.KindStat, store.KindCount:
 		return res
-	case quipu.KindHasItem, quipu.KindGetField:
+	case store.KindHasItem, store.KindGetField:
 		res.MemberExisted = e != nil && m.hasItem(op, e)
 		return res
-	case quipu.KindAdd:
+	case store.KindAdd:
 		value, code := addWithinBounds(res.Value, op.Value, o)
 		if code != quipu.CodeOK {
 			return m.reject(op, code)
 		}
 		return m.writeCounter(op, o, res, value)
-	case quipu.KindSet:
-		if e != nil && e.kind != quipu.KindCounter {
+	case store.KindSet:
+		if e != nil && e.kind != store.KindCounter {
 			m.remove(m.prepareWrite(op.Tenant, op.Name), op.Name)
 			res.Old, res.ExpireAt = quipu.Int(0), 0
 		}
 		return m.writeCounter(op, o, res, op.Value)
-	case quipu.KindReset:
+	case store.KindReset:
 		if e == nil {
 			m.prepareWrite(op.Tenant, op.Name)
 			return res
 		}
 		return m.writeCounter(op, o, res, quipu.Decimal{})
-	case quipu.KindDelete:
+	case store.KindDelete:
 		t := m.prepareWrite(op.Tenant, op.Name)
 		if e != nil {
 			m.remove(t, op.Name)
 			res.Changed = true
-			res.Value, res.Kind, res.ExpireAt, res.Revision = quipu.Decimal{}, quipu.KindNone, 0, m.opNumber
+			res.Value, res.Kind, res.ExpireAt, res.Revision = quipu.Decimal{}, store.KindNone, 0, m.opNumber
 		}
 		return res
-	case quipu.KindAddItem:
+	case store.KindAddItem:
 		return m.addItem(op, e, res)
-	case quipu.KindAddField, quipu.KindSetField:
+	case store.KindAddField, store.KindSetField:
 		return m.writeField(op, e, res)
-	case quipu.KindRemoveItem, quipu.KindRemoveField:
+	case store.KindRemoveItem, store.KindRemoveField:
 		return m.removeItem(op, e, res)
-	case quipu.KindRename:
+	case store.KindRename:
 		return m.rename(op, e, res)
-	case quipu.KindExpire:
+	case store.KindExpire:
 		return m.expire(op, e, res)
 	case store.KindSweep:
 		t := m.tenants[op.Tenant]
@@ -668,10 +668,10 @@ func (m *Model) applyOp(op *quipu.Op) quipu.Result {
 
 // The methods below apply one kind of operation. e is the entry of op's name or nil, and res is its current result.
 
-func (m *Model) addItem(op *quipu.Op, e *entry, res quipu.Result) quipu.Result {
+func (m *Model) addItem(op *store.Op, e *entry, res store.Result) store.Result {
 	t := m.prepareWrite(op.Tenant, op.Name)
 	if e == nil {
-		e = &entry{kind: quipu.KindItems, items: make(map[string]bool)}
+		e = &entry{kind: store.KindItems, items: make(map[string]bool)}
 		t.names[strings.Clone(op.Name)] = e
 	}
 	if res.MemberExisted = e.items[op.Member]; !res.MemberExisted {
@@ -683,17 +683,17 @@ func (m *Model) addItem(op *quipu.Op, e *entry, res quipu.Result) quipu.Result {
 	return res
 }
 
-func (m *Model) writeField(op *quipu.Op, e *entry, res quipu.Result) quipu.Result {
+func (m *Model) writeField(op *store.Op, e *entry, res store.Result) store.Result {
 	value := op.Value
-	if op.Kind == quipu.KindAddField {
+	if op.Kind == store.KindAddField {
 		var code quipu.Code
-		if value, code = addWithinBounds(res.Value, value, &quipu.Options{}); code != quipu.CodeOK {
+		if value, code = addWithinBounds(res.Value, value, &store.Options{}); code != quipu.CodeOK {
 			return m.reject(op, code)
 		}
 	}
 	t := m.prepareWrite(op.Tenant, op.Name)
 	if e == nil {
-		e = &entry{kind: quipu.KindHash, fields: make(map[string]quipu.Decimal)}
+		e = &entry{kind: store.KindHash, fields: make(map[string]quipu.Decimal)}
 		t.names[strings.Clone(op.Name)] = e
 	}
 	res.MemberExisted, res.Changed = m.hasItem(op, e), true
@@ -703,7 +703,7 @@ func (m *Model) writeField(op *quipu.Op, e *entry, res quipu.Result) quipu.Resul
 }
 
 // removeItem removes an item or a field.
-func (m *Model) removeItem(op *quipu.Op, e *entry, res quipu.Result) quipu.Result {
+func (m *Model) removeItem(op *store.Op, e *entry, res store.Result) store.Result {
 	t := m.prepareWrite(op.Tenant, op.Name)
 	if e == nil || !m.hasItem(op, e) {
 		return res
@@ -715,12 +715,12 @@ func (m *Model) removeItem(op *quipu.Op, e *entry, res quipu.Result) quipu.Resul
 	res.Value = quipu.Int(int64(len(e.items)))
 	if e.size() == 0 {
 		m.remove(t, op.Name)
-		res.Kind, res.ExpireAt = quipu.KindNone, 0
+		res.Kind, res.ExpireAt = store.KindNone, 0
 	}
 	return res
 }
 
-func (m *Model) rename(op *quipu.Op, e *entry, res quipu.Result) quipu.Result {
+func (m *Model) rename(op *store.Op, e *entry, res store.Result) store.Result {
 	t := m.prepareWrite(op.Tenant, op.Name)
 	if e == nil || op.Options.NewName == op.Name {
 		return res
@@ -728,17 +728,17 @@ func (m *Model) rename(op *quipu.Op, e *entry, res quipu.Result) quipu.Result {
 	m.remove(t, op.Name)
 	t.names[strings.Clone(op.Options.NewName)], e.revision = e, m.opNumber
 	res.Changed = true
-	res.Value, res.Kind, res.ExpireAt, res.Revision = quipu.Decimal{}, quipu.KindNone, 0, m.opNumber
+	res.Value, res.Kind, res.ExpireAt, res.Revision = quipu.Decimal{}, store.KindNone, 0, m.opNumber
 	return res
 }
 
-func (m *Model) expire(op *quipu.Op, e *entry, res quipu.Result) quipu.Result {
+func (m *Model) expire(op *store.Op, e *entry, res store.Result) store.Result {
 	t := m.prepareWrite(op.Tenant, op.Name)
 	if e == nil {
 		return res
 	}
 	expireAt, update := m.newExpiry(op.Options.Expiry, e.expireAt)
-	if !update || op.Options.Expiry.Mode == quipu.ExpiryRemove && e.expireAt == 0 {
+	if !update || op.Options.Expiry.Mode == store.ExpiryRemove && e.expireAt == 0 {
 		return res
 	}
 	res.Changed = true
@@ -746,14 +746,14 @@ func (m *Model) expire(op *quipu.Op, e *entry, res quipu.Result) quipu.Result {
 	res.Revision, res.ExpireAt = m.opNumber, expireAt
 	if m.expired(e) {
 		m.remove(t, op.Name)
-		res.Kind, res.ExpireAt = quipu.KindNone, 0
+		res.Kind, res.ExpireAt = store.KindNone, 0
 	}
 	return res
 }
 
 // exceedsMaxNames reports whether op would create a name beyond its tenant's limit. Other names count
 // until they are swept, even if they have expired.
-func (m *Model) exceedsMaxNames(op *quipu.Op) bool {
+func (m *Model) exceedsMaxNames(op *store.Op) bool {
 	t := m.tenants[op.Tenant]
 	if m.maxNames == nil || t == nil || !op.Kind.CreatesName() || naming.IsHidden(op.Name) || m.find(op.Tenant, op.Name) != nil {
 		return false
@@ -767,11 +767,11 @@ func (m *Model) exceedsMaxNames(op *quipu.Op) bool {
 }
 
 // writeCounter sets a counter's value and expiry, creating the counter if needed.
-func (m *Model) writeCounter(op *quipu.Op, o *quipu.Options, res quipu.Result, value quipu.Decimal) quipu.Result {
+func (m *Model) writeCounter(op *store.Op, o *store.Options, res store.Result, value quipu.Decimal) store.Result {
 	t := m.prepareWrite(op.Tenant, op.Name)
 	e := t.names[op.Name]
 	if e == nil {
-		e = &entry{kind: quipu.KindCounter}
+		e = &entry{kind: store.KindCounter}
 		t.names[strings.Clone(op.Name)] = e
 	}
 	e.value, e.revision = value, m.opNumber
@@ -779,21 +779,21 @@ func (m *Model) writeCounter(op *quipu.Op, o *quipu.Options, res quipu.Result, v
 		e.expireAt = expireAt
 	}
 	res.Value, res.Changed = value, true
-	res.Kind, res.Revision, res.ExpireAt = quipu.KindCounter, m.opNumber, e.expireAt
+	res.Kind, res.Revision, res.ExpireAt = store.KindCounter, m.opNumber, e.expireAt
 	if m.expired(e) {
 		m.remove(t, op.Name)
-		res.Kind, res.ExpireAt = quipu.KindNone, 0
+		res.Kind, res.ExpireAt = store.KindNone, 0
 	}
 	return res
 }
 
 // newExpiry evaluates x against the current expiry. If update is true, the expiry must be changed to
 // expireAt, where 0 means none.
-func (m *Model) newExpiry(x quipu.Expiry, current int64) (expireAt int64, update bool) {
+func (m *Model) newExpiry(x store.Expiry, current int64) (expireAt int64, update bool) {
 	switch x.Mode {
-	case quipu.ExpiryKeep:
+	case store.ExpiryKeep:
 		return 0, false
-	case quipu.ExpiryRemove:
+	case store.ExpiryRemove:
 		return 0, true
 	}
 	expireAt = x.Ms
@@ -807,13 +807,13 @@ func (m *Model) newExpiry(x quipu.Expiry, current int64) (expireAt int64, update
 		return 0, false
 	}
 	switch x.Cond {
-	case quipu.ExpiryIfNone:
+	case store.ExpiryIfNone:
 		update = current == 0
-	case quipu.ExpiryIfSome:
+	case store.ExpiryIfSome:
 		update = current != 0
-	case quipu.ExpiryIfLater:
+	case store.ExpiryIfLater:
 		update = current != 0 && expireAt > current
-	case quipu.ExpiryIfSooner:
+	case store.ExpiryIfSooner:
 		update = current == 0 || expireAt < current
 	default:
 		update = true
@@ -824,19 +824,19 @@ func (m *Model) newExpiry(x quipu.Expiry, current int64) (expireAt int64, update
 	return expireAt, update
 }
 
-func (m *Model) dropTenant(name string) quipu.Result {
+func (m *Model) dropTenant(name string) store.Result {
 	t := m.prepareWrite(name, "")
-	res := quipu.Result{Now: m.time, Revision: m.opNumber, Old: quipu.Int(t.visibleCount())}
+	res := store.Result{Now: m.time, Revision: m.opNumber, Old: quipu.Int(t.visibleCount())}
 	t.names = make(map[string]*entry)
 	t.lastRemoval = m.opNumber
 	return res
 }
 
-func (m *Model) dropAll() quipu.Result {
-	res := quipu.Result{Now: m.time, Revision: m.opNumber}
+func (m *Model) dropAll() store.Result {
+	res := store.Result{Now: m.time, Revision: m.opNumber}
 	for name, t := range m.tenants {
 		if !quipu.IsReserved(name) {
-			res.Old.Whole += t.visibleCount()
+			res.Old = quipu.Int(res.Old.Floor() + t.visibleCount())
 			t.names = make(map[string]*entry)
 		}
 	}
@@ -845,7 +845,7 @@ func (m *Model) dropAll() quipu.Result {
 }
 
 // Read executes read-only operations without a log entry. now only affects Result.Now.
-func (m *Model) Read(now int64, ops []quipu.Op, results []quipu.Result) {
+func (m *Model) Read(now int64, ops []store.Op, results []store.Result) {
 	for i := range ops {
 		results[i] = m.applyOp(&ops[i])
 		results[i].Now = max(now-m.rewind, m.time)
@@ -867,7 +867,7 @@ func (m *Model) List(req store.ListRequest) store.ListPage {
 			}
 		}
 	case store.ListItems:
-		if e := m.find(req.Tenant, req.Name); e != nil && (e.kind == quipu.KindHash) == (req.Kind == quipu.KindHash) {
+		if e := m.find(req.Tenant, req.Name); e != nil && (e.kind == store.KindHash) == (req.Kind == store.KindHash) {
 			for field, value := range e.fields {
 				entries = append(entries, store.ListEntry{Name: field, Value: value})
 			}
@@ -884,11 +884,11 @@ func (m *Model) List(req store.ListRequest) store.ListPage {
 				continue
 			}
 			e := m.find(req.Tenant, name)
-			if e == nil || req.Kind != quipu.KindNone && e.kind != req.Kind || naming.IsHidden(name) != (req.Target == store.ListHiddenNames) {
+			if e == nil || req.Kind != store.KindNone && e.kind != req.Kind || naming.IsHidden(name) != (req.Target == store.ListHiddenNames) {
 				continue
 			}
 			entries = append(entries, store.ListEntry{
-				Name: name, Kind: e.kind, Value: quipu.Decimal{Whole: e.size(), Fraction: e.value.Fraction},
+				Name: name, Kind: e.kind, Value: quipu.NewDecimal(e.size(), e.value.Fraction()),
 				Revision: e.revision, ExpireAt: e.expireAt,
 			})
 		}
@@ -923,12 +923,12 @@ func (m *Model) Random(tenantName string) (string, bool) {
 }
 
 // Expired returns up to limit sweep operations for names that expire at or before now.
-func (m *Model) Expired(now int64, limit int) []quipu.Op {
-	var ops []quipu.Op
+func (m *Model) Expired(now int64, limit int) []store.Op {
+	var ops []store.Op
 	for _, tenantName := range slices.Sorted(maps.Keys(m.tenants)) {
 		for name, e := range m.tenants[tenantName].names {
 			if e.expireAt != 0 && e.expireAt <= now && len(ops) < limit {
-				ops = append(ops, quipu.Op{Kind: store.KindSweep, Tenant: tenantName, Name: name})
+				ops = append(ops, store.Op{Kind: store.KindSweep, Tenant: tenantName, Name: name})
 			}
 		}
 	}
@@ -947,7 +947,7 @@ func (m *Model) UsedIDs(cursor string, limit int) store.UsedIDPage {
 	all := make(map[string]store.UsedID)
 	for i, ids := range []map[idKey]idRecord{m.uuidIDs, m.opaqueIDs[0], m.opaqueIDs[1]} {
 		for key, stored := range ids {
-			id := quipu.RequestID{Key: key.key, Ordinal: key.ordinal, IsUUIDv7: i == 0}
+			id := store.RequestID{Key: key.key, Ordinal: key.ordinal, IsUUIDv7: i == 0}
 			u := store.UsedID{Tenant: key.tenant, Name: key.name, ID: id, Receipt: store.NewReceipt(&stored.op, stored.result)}
 			u.Reply = stored.reply
 			all[fmt.Sprintf("%s\x00%s\x00%s\x00%d", key.tenant, key.name, id, id.Ordinal)] = u

@@ -12,8 +12,7 @@ import (
 	"github.com/prometheus/otlptranslator"
 	"go.opentelemetry.io/collector/pdata/pcommon"
 
-	"github.com/quipudb/quipu"
-	"github.com/quipudb/quipu/internal/naming"
+	"github.com/quipudb/quipu/clients/go/quipu"
 )
 
 type attribute struct {
@@ -98,12 +97,12 @@ func (id identity) digest() identity {
 
 // labelName translates an attribute key. A key that would be empty or reserved gets the prefix "key_".
 func labelName(key string) string {
-	if naming.IsLabelName(key) && key != "_" && !strings.Contains(key, "__") {
+	if quipu.IsLabelName(key) && key != "_" && !strings.Contains(key, "__") {
 		return key
 	}
 	var namer otlptranslator.LabelNamer
 	name, err := namer.Build(key)
-	if err != nil || !naming.IsLabelName(name) {
+	if err != nil || !quipu.IsLabelName(name) {
 		name, _ = namer.Build("key_" + key) // cannot fail with this prefix
 	}
 	return name
@@ -137,7 +136,7 @@ func labelValue(v pcommon.Value) string {
 		return tooLongText
 	}
 	s := v.AsString()
-	if naming.IsValid(s) {
+	if quipu.IsValidName(s) {
 		return s
 	}
 	return strings.Map(func(r rune) rune {
@@ -150,16 +149,16 @@ func labelValue(v pcommon.Value) string {
 
 // appendLabels translates attributes to labels that are sorted by name. As in Prometheus, the values of attributes
 // with the same label name are joined with ";" in the order of their keys. dst must be empty.
-func (c *converter) appendLabels(dst []naming.Label, sorted []attribute) []naming.Label {
+func (c *converter) appendLabels(dst []quipu.Label, sorted []attribute) []quipu.Label {
 	space := 4 * quipu.MaxNameBytes // more than a name, because labels can still be replaced, or omitted as empty
 	for _, a := range sorted {
 		value := labelValue(a.value)
 		if space -= 1 + len(a.key) + len(value); space < 0 {
-			return append(dst[:0], naming.Label{Name: tooLongText, Value: tooLongText})
+			return append(dst[:0], quipu.Label{Name: tooLongText, Value: tooLongText})
 		}
-		dst = append(dst, naming.Label{Name: c.labelNames.get(a.key, labelName), Value: value})
+		dst = append(dst, quipu.Label{Name: c.labelNames.get(a.key, labelName), Value: value})
 	}
-	slices.SortStableFunc(dst, func(a, b naming.Label) int { return strings.Compare(a.Name, b.Name) })
+	slices.SortStableFunc(dst, func(a, b quipu.Label) int { return strings.Compare(a.Name, b.Name) })
 	merged := dst[:0]
 	for _, l := range dst {
 		if n := len(merged); n == 0 || merged[n-1].Name != l.Name {
@@ -172,12 +171,12 @@ func (c *converter) appendLabels(dst []naming.Label, sorted []attribute) []namin
 }
 
 // findLabel returns the position at which sorted has, or would have, the named label.
-func findLabel(sorted []naming.Label, name string) (i int, found bool) {
-	return slices.BinarySearchFunc(sorted, name, func(l naming.Label, name string) int { return cmp.Compare(l.Name, name) })
+func findLabel(sorted []quipu.Label, name string) (i int, found bool) {
+	return slices.BinarySearchFunc(sorted, name, func(l quipu.Label, name string) int { return cmp.Compare(l.Name, name) })
 }
 
 // setLabel inserts l into sorted. If sorted has a label of that name, l is used only if replace is true.
-func setLabel(sorted []naming.Label, l naming.Label, replace bool) []naming.Label {
+func setLabel(sorted []quipu.Label, l quipu.Label, replace bool) []quipu.Label {
 	i, found := findLabel(sorted, l.Name)
 	switch {
 	case !found:
@@ -191,7 +190,7 @@ func setLabel(sorted []naming.Label, l naming.Label, replace bool) []naming.Labe
 const jobLabel = "job"
 
 // resourceLabels returns the labels that a resource adds to its series: the job, and the attributes in c.keep.
-func (c *converter) resourceLabels(sorted []attribute) []naming.Label {
+func (c *converter) resourceLabels(sorted []attribute) []quipu.Label {
 	var kept []attribute
 	var namespace, service string
 	for _, a := range sorted {
@@ -215,5 +214,5 @@ func (c *converter) resourceLabels(sorted []attribute) []naming.Label {
 	if namespace != "" {
 		service = namespace + "/" + service
 	}
-	return setLabel(labels, naming.Label{Name: jobLabel, Value: service}, true)
+	return setLabel(labels, quipu.Label{Name: jobLabel, Value: service}, true)
 }

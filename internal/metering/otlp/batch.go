@@ -9,7 +9,7 @@ import (
 
 	"github.com/cespare/xxhash/v2"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/metering"
 	"github.com/quipudb/quipu/internal/store"
@@ -18,7 +18,7 @@ import (
 // groupBytes is the space for points in an atomic group. The rest is for watches and the tenant's own records.
 const groupBytes = limit.ShardBatchBytes - 8<<10
 
-var withOptions = store.MaxEncodedOpSize(&quipu.Op{Options: new(quipu.Options)})
+var withOptions = store.MaxEncodedOpSize(&store.Op{Options: new(store.Options)})
 
 // maxStateOpBytes bounds the encoded size of an operation on a stream or a delta point.
 func maxStateOpBytes(tenant string) int {
@@ -78,7 +78,7 @@ type batch struct {
 type attempt struct {
 	calendar                     *metering.Calendar
 	now                          int64
-	horizon, mark, sweepPosition quipu.Result
+	horizon, mark, sweepPosition store.Result
 	streamCount                  int64
 	senders                      map[string]*sender // by ID
 	unions                       map[string]*union  // by metric name
@@ -88,7 +88,7 @@ type attempt struct {
 	newStreams  int64
 	firstPoints []*point // those that start a stream after the horizon, and count in full
 	tally       *metering.Tally
-	ops         []quipu.Op
+	ops         []store.Op
 	watches     []store.Watch
 
 	slice     int64 // the start of the time slice that sliceName is for
@@ -176,7 +176,7 @@ func (b *batch) try(ctx context.Context) (err error) {
 }
 
 // prepare commits operations that must precede the batch. If it succeeds, it returns errRetry.
-func (b *batch) prepare(ctx context.Context, ops []quipu.Op) error {
+func (b *batch) prepare(ctx context.Context, ops []store.Op) error {
 	_, err := metering.Commit(ctx, b.cfg.Backend, ops)
 	if err != nil {
 		return err
@@ -199,11 +199,11 @@ func (b *batch) maxOps() int {
 
 // read loads the state of the tenant, the points and their series, as of one point in time.
 func (b *batch) read(ctx context.Context) error {
-	ops := make([]quipu.Op, 0, b.maxOps())
+	ops := make([]store.Op, 0, b.maxOps())
 	b.ops = ops // the commit reuses the memory
-	stat := func(name string) { ops = append(ops, quipu.Op{Kind: quipu.KindStat, Tenant: b.tenant, Name: name}) }
+	stat := func(name string) { ops = append(ops, store.Op{Kind: store.KindStat, Tenant: b.tenant, Name: name}) }
 	var reads readSet
-	var streamCount quipu.Result
+	var streamCount store.Result
 	reads.stat(horizonName, &b.horizon)
 	reads.stat(markName, &b.mark)
 	reads.stat(sweepName, &b.sweepPosition)
@@ -243,7 +243,7 @@ func (b *batch) read(ctx context.Context) error {
 	}
 	for i := range b.points {
 		if p := &b.points[i]; p.metric.isDelta && b.readHashes {
-			ops = append(ops, quipu.Op{Kind: quipu.KindHasItem, Tenant: b.tenant, Name: b.sliceOf(p.time), Member: p.id})
+			ops = append(ops, store.Op{Kind: store.KindHasItem, Tenant: b.tenant, Name: b.sliceOf(p.time), Member: p.id})
 		}
 	}
 	results, err := reads.run(ctx, b, ops...)
@@ -251,14 +251,14 @@ func (b *batch) read(ctx context.Context) error {
 		return err
 	}
 
-	b.streamCount = streamCount.Value.Whole
+	b.streamCount = streamCount.Value.Floor()
 	if b.now = b.horizon.Now * int64(time.Millisecond); !b.horizon.Existed {
 		b.horizon.Value = quipu.Int(max(b.now-int64(b.cfg.Metering.OTLP.Retention), 1))
 	}
 	next := 0
 	for _, s := range streams {
-		s.guard, s.known, s.time = unchanged(&results[next]), results[next].Existed, results[next].Value.Whole
-		s.layout = parseLayout(results[next].Value.Fraction)
+		s.guard, s.known, s.time = unchanged(&results[next]), results[next].Existed, results[next].Value.Floor()
+		s.layout = parseLayout(results[next].Value.Fraction())
 		for j := range s.values {
 			next++
 			s.values[j].value, s.values[j].stored = results[next].Value, results[next].Existed
@@ -301,7 +301,7 @@ func (b *batch) sliceOf(t int64) string {
 // checkTime returns Accepted, TooOld or TooNew.
 func (b *batch) checkTime(p *point) Outcome {
 	switch {
-	case p.time < b.horizon.Value.Whole:
+	case p.time < b.horizon.Value.Floor():
 		return TooOld
 	case p.time-b.now > int64(limit.MaxClockSkew):
 		return TooNew
@@ -309,7 +309,7 @@ func (b *batch) checkTime(p *point) Outcome {
 	return Accepted
 }
 
-var ifItemAbsent = &quipu.Options{If: quipu.Precondition{Kind: quipu.IfItemAbsent}}
+var ifItemAbsent = &store.Options{If: store.Precondition{Kind: store.IfItemAbsent}}
 
 // plan adds the operations for one point. If it rejects the point, it changes nothing.
 func (b *batch) plan(p *point) Outcome {
@@ -329,7 +329,7 @@ func (b *batch) plan(p *point) Outcome {
 		if isNew {
 			s.newStarts[p.start]++
 		}
-	case isNew && p.start < b.horizon.Value.Whole: // when this stream is accepted, it will not be new
+	case isNew && p.start < b.horizon.Value.Floor(): // when this stream is accepted, it will not be new
 		s.minCutoff = max(s.minCutoff, p.start+1)
 	}
 	return outcome
@@ -340,7 +340,7 @@ func (b *batch) countsInFull(p *point) bool {
 	switch {
 	case p.flags&unknownStart != 0, p.start-b.now > int64(limit.MaxClockSkew):
 		return false
-	case p.start >= b.horizon.Value.Whole:
+	case p.start >= b.horizon.Value.Floor():
 		return true
 	}
 	return p.mayBeNew() && p.joinsRunningProcess()
@@ -362,7 +362,7 @@ func (b *batch) planCumulative(p *point) Outcome {
 	}
 	if !s.known {
 		b.newStreams++
-		if outcome == Accepted && p.start >= b.horizon.Value.Whole {
+		if outcome == Accepted && p.start >= b.horizon.Value.Floor() {
 			b.firstPoints = append(b.firstPoints, p)
 		}
 		if outcome == Accepted {
@@ -383,7 +383,7 @@ func (b *batch) planDelta(p *point) Outcome {
 	outcome := b.addIncrements(p)
 	if outcome == Accepted {
 		b.counted[p.id] = true
-		b.ops = append(b.ops, quipu.Op{Kind: quipu.KindAddItem, Tenant: b.tenant, Name: b.sliceOf(p.time), Member: p.id, Options: ifItemAbsent})
+		b.ops = append(b.ops, store.Op{Kind: store.KindAddItem, Tenant: b.tenant, Name: b.sliceOf(p.time), Member: p.id, Options: ifItemAbsent})
 	}
 	return outcome
 }
@@ -405,8 +405,8 @@ func (b *batch) commit(ctx context.Context) error {
 		return nil
 	}
 	if b.newStreams > 0 { // a bound enforces the limit without a conflict between writers
-		bound := &quipu.Options{Upper: new(quipu.Int(b.maxStreams()))}
-		b.ops = append(b.ops, quipu.Op{Kind: quipu.KindAdd, Tenant: b.tenant, Name: streamsName, Value: quipu.Int(b.newStreams), Options: bound})
+		bound := &store.Options{Upper: new(quipu.Int(b.maxStreams()))}
+		b.ops = append(b.ops, store.Op{Kind: store.KindAdd, Tenant: b.tenant, Name: streamsName, Value: quipu.Int(b.newStreams), Options: bound})
 	}
 	b.ops = append(b.ops, b.tally.Ops()...)
 	watches := append(b.watches, b.watchHorizon())

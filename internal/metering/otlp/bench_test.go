@@ -8,7 +8,6 @@ import (
 
 	"go.opentelemetry.io/collector/pdata/pmetric"
 
-	"github.com/quipudb/quipu"
 	"github.com/quipudb/quipu/internal/pool"
 	"github.com/quipudb/quipu/internal/raftstore"
 	"github.com/quipudb/quipu/internal/store"
@@ -71,12 +70,12 @@ type countingBackend struct {
 	reads, writes, commits float64
 }
 
-func (c *countingBackend) Read(ctx context.Context, ops []quipu.Op, results []quipu.Result) error {
+func (c *countingBackend) Read(ctx context.Context, ops []store.Op, results []store.Result) error {
 	c.reads += float64(len(ops))
 	return c.Pool.Read(ctx, ops, results)
 }
 
-func (c *countingBackend) Do(ctx context.Context, ops []quipu.Op, groups []store.Group, results []quipu.Result) {
+func (c *countingBackend) Do(ctx context.Context, ops []store.Op, groups []store.Group, results []store.Result) {
 	c.writes += float64(len(ops))
 	c.commits++
 	c.Pool.Do(ctx, ops, groups, results)

@@ -14,7 +14,7 @@ import (
 
 	"github.com/cespare/xxhash/v2"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/store"
 )
@@ -22,7 +22,7 @@ import (
 // union holds the bounds of one metric name. It only grows, up to limit.OTLPBuckets.
 type union struct {
 	name    string
-	header  quipu.Result // the number of stored bounds, with their hash as the fraction
+	header  store.Result // the number of stored bounds, with their hash as the fraction
 	buckets []sample     // sorted; only the bounds are used
 	added   []sample     // the buckets that are not stored yet
 	used    bool         // a point has been planned
@@ -42,19 +42,19 @@ func compareBounds(a, b sample) int { return cmp.Compare(a.bound, b.bound) }
 
 // loadUnion sets u.buckets. If they are those of p, as usual, it reads nothing.
 func (b *batch) loadUnion(ctx context.Context, u *union, p *point) error {
-	if u.header.Value.Fraction == p.bounds {
+	if u.header.Value.Fraction() == p.bounds {
 		u.buckets = slices.Clone(p.samples[firstBucketSample:])
 		return nil
 	}
 	var reads readSet
-	stored := make([]quipu.Result, u.header.Value.Whole)
+	stored := make([]store.Result, u.header.Value.Floor())
 	for i := range stored {
 		reads.stat(u.boundName(i), &stored[i])
 	}
 	_, err := reads.run(ctx, b)
 	u.buckets = []sample{bucket(math.Inf(1), infinity)}
 	for i := range stored {
-		bound := math.Float64frombits(uint64(stored[i].Value.Whole))
+		bound := math.Float64frombits(uint64(stored[i].Value.Floor()))
 		u.buckets = append(u.buckets, bucket(bound, formatBound(bound)))
 	}
 	slices.SortFunc(u.buckets, compareBounds)
@@ -138,17 +138,17 @@ func splitAtBound(name string) (before, after string) {
 }
 
 // unionOps returns the operations that must store new bounds before the batch is committed, if any.
-func (b *batch) unionOps() (ops []quipu.Op) {
+func (b *batch) unionOps() (ops []store.Op) {
 	for _, u := range b.unions {
 		if !u.used || len(u.added) == 0 {
 			continue
 		}
 		header := b.setIfUnchanged(u.name, &u.header, 0)
-		header.Value = quipu.Decimal{Whole: u.header.Value.Whole + int64(len(u.added)), Fraction: hashBounds(u.buckets)}
+		header.Value = quipu.NewDecimal(u.header.Value.Floor()+int64(len(u.added)), hashBounds(u.buckets))
 		ops = append(ops, header)
 		for i, s := range u.added {
-			name := u.boundName(int(u.header.Value.Whole) + i)
-			ops = append(ops, quipu.Op{Kind: quipu.KindSet, Tenant: b.tenant, Name: name, Value: quipu.Int(int64(math.Float64bits(s.bound)))})
+			name := u.boundName(int(u.header.Value.Floor()) + i)
+			ops = append(ops, store.Op{Kind: store.KindSet, Tenant: b.tenant, Name: name, Value: quipu.Int(int64(math.Float64bits(s.bound)))})
 		}
 	}
 	return ops
@@ -163,11 +163,11 @@ func (b *batch) useUnion(p *point, createsSeries bool) {
 	}
 	// New buckets start from the values that were read, and other writers must not overlook them. Neither matters for a
 	// new histogram with all bounds, which is the common case.
-	if createsSeries && (count.kind != quipu.KindNone || len(p.samples)-firstBucketSample < len(u.buckets) || p.warnings[BoundLimit]) {
+	if createsSeries && (count.kind != store.KindNone || len(p.samples)-firstBucketSample < len(u.buckets) || p.warnings[BoundLimit]) {
 		b.watches = append(b.watches, store.Watch{Tenant: b.tenant, Name: count.name, If: count.guard})
 		if !u.fenced {
 			u.fenced = true
-			b.ops = append(b.ops, quipu.Op{Kind: quipu.KindSet, Tenant: b.tenant, Name: u.name})
+			b.ops = append(b.ops, store.Op{Kind: store.KindSet, Tenant: b.tenant, Name: u.name})
 			b.ops[len(b.ops)-1].Value = u.header.Value
 		}
 	}

@@ -60,7 +60,7 @@ func TestSenderCases(t *testing.T) {
 				for name, want := range f.replay(path).Expect {
 					var got any
 					if value, ok := f.list("")[name]; ok {
-						got = float64(value.Whole) + float64(value.Fraction)/1e18
+						got = float64(value.Floor()) + float64(value.Fraction())/1e18
 					}
 					if list, _ := want.([]any); !slices.Contains(list, got) && (list != nil || got != want) {
 						t.Fatalf("%s is %v, want %v", name, got, want)

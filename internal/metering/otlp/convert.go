@@ -15,9 +15,8 @@ import (
 	"go.opentelemetry.io/collector/pdata/pcommon"
 	"go.opentelemetry.io/collector/pdata/pmetric"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/limit"
-	"github.com/quipudb/quipu/internal/naming"
 )
 
 // metric holds the properties that the points of one OTLP metric share.
@@ -91,11 +90,11 @@ func bucket(bound float64, le string) sample { return sample{suffix: "_bucket", 
 // maxMetricBytes leaves space in a name for the suffix and the labels of an overflow series.
 const maxMetricBytes = 400
 
-var overflowLabel = naming.Label{Name: "otel_metric_overflow", Value: "true"}
+var overflowLabel = quipu.Label{Name: "otel_metric_overflow", Value: "true"}
 
 // appendOverflowName appends the name of the series that replaces the series of s if the tenant has too many.
 func (m *metric) appendOverflowName(dst []byte, s *sample) []byte {
-	return naming.AppendLabels(append(append(dst, m.name...), s.suffix...), []naming.Label{{Name: "le", Value: s.le}, overflowLabel})
+	return quipu.AppendLabels(append(append(dst, m.name...), s.suffix...), []quipu.Label{{Name: "le", Value: s.le}, overflowLabel})
 }
 
 // converter translates a request into points. It reports the points that it cannot translate.
@@ -106,7 +105,7 @@ type converter struct {
 	// Buffers that are reused for each point.
 	identity   identity
 	attributes []attribute
-	labels     []naming.Label
+	labels     []quipu.Label
 	name       []byte
 
 	bounds     textCache[float64]
@@ -399,7 +398,7 @@ func sumSamples(d pmetric.NumberDataPoint) (_ []sample, err error) {
 	case pmetric.NumberDataPointValueTypeEmpty:
 		err = errors.New("the value is missing")
 	case pmetric.NumberDataPointValueTypeDouble:
-		value, err = quipu.DecimalFromFloat(d.DoubleValue())
+		value, err = quipu.RoundFloat(d.DoubleValue())
 	}
 	if err == nil && value.Sign() < 0 {
 		err = fmt.Errorf("the value %v of a monotonic sum is negative", value)
@@ -416,7 +415,7 @@ func (p *point) setCountAndSum(count uint64, sum float64, hasSum bool, buckets i
 	}
 	p.samples = make([]sample, firstBucketSample, firstBucketSample+buckets)
 	p.samples[countSample] = sample{suffix: "_count", value: quipu.Int(int64(count))}
-	if value, err := quipu.DecimalFromFloat(sum); hasSum && err == nil {
+	if value, err := quipu.RoundFloat(sum); hasSum && err == nil {
 		p.samples[sumSample] = sample{suffix: sumSuffix, value: value}
 	} else {
 		p.warnings[InvalidSum] = hasSum
@@ -436,7 +435,7 @@ func (c *converter) setHistogram(p *point, d pmetric.HistogramDataPoint) error {
 		return err
 	}
 	addBucket := func(s sample, total uint64) {
-		s.value.Whole = int64(min(total, d.Count()))
+		s.value = quipu.Int(int64(min(total, d.Count())))
 		p.samples = append(p.samples, s)
 	}
 	var total, carry uint64
@@ -496,7 +495,7 @@ func (c *converter) identifyDelta(p *point, h header) {
 	id := c.streamIdentity(p.metric, h)
 	for i := range p.samples {
 		s := &p.samples[i]
-		id = id.text(s.le).number(uint64(s.value.Whole)).number(s.value.Fraction)
+		id = id.text(s.le).number(uint64(s.value.Floor())).number(s.value.Fraction())
 	}
 	c.identity = id.number(uint64(p.time))
 	sum := sha256.Sum256(c.identity)
@@ -514,7 +513,7 @@ func (c *converter) nameSamples(p *point) {
 	}
 	le := -1
 	if !m.isSum {
-		c.labels = setLabel(c.labels, naming.Label{Name: "le"}, true)
+		c.labels = setLabel(c.labels, quipu.Label{Name: "le"}, true)
 		le, _ = findLabel(c.labels, "le")
 	}
 	for i := range p.samples {
@@ -526,7 +525,7 @@ func (c *converter) nameSamples(p *point) {
 			c.labels[le].Value = s.le
 		}
 		if p.has(i) {
-			c.name = naming.AppendLabels(append(append(c.name[:0], m.name...), s.suffix...), c.labels)
+			c.name = quipu.AppendLabels(append(append(c.name[:0], m.name...), s.suffix...), c.labels)
 			s.name, p.tooLong = string(c.name), len(c.name) > quipu.MaxNameBytes
 		}
 	}

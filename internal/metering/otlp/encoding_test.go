@@ -16,9 +16,8 @@ import (
 	"google.golang.org/protobuf/encoding/protowire"
 	"google.golang.org/protobuf/reflect/protoreflect"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/metering"
-	"github.com/quipudb/quipu/internal/naming"
 )
 
 func reserveAny(int) error { return nil }
@@ -249,7 +248,7 @@ func fuzzExport(f *testing.F, encoding Encoding, marshaler pmetric.Marshaler) {
 			t.Errorf("a retry changed the totals from %v to %v", totals[0], totals[1])
 		}
 		for name := range totals[0] {
-			if _, _, ok := naming.ParseSeries(name); !ok {
+			if _, _, ok := quipu.ParseSeries(name); !ok {
 				t.Errorf("%q is not a canonical series name", name)
 			}
 		}

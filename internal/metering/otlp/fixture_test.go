@@ -13,7 +13,7 @@ import (
 	"go.opentelemetry.io/collector/pdata/pcommon"
 	"go.opentelemetry.io/collector/pdata/pmetric"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/metering"
 	"github.com/quipudb/quipu/internal/naming"
@@ -33,7 +33,7 @@ type fixture struct {
 	limits   limit.Tenants
 	elapsed  atomic.Int64
 	// intercept, if not nil, replaces each commit of the receiver. It may call apply.
-	intercept func(ops []quipu.Op, apply func()) quipu.Code
+	intercept func(ops []store.Op, apply func()) quipu.Code
 }
 
 func newFixture(t testing.TB, cfg metering.OTLPConfig) *fixture {
@@ -56,7 +56,7 @@ func (f *fixture) now() time.Time          { return epoch.Add(time.Duration(f.el
 func (f *fixture) advance(d time.Duration) { f.elapsed.Add(int64(d)) }
 
 // Read reports the fixture's time as log time, so that a test can rewind it.
-func (f *fixture) Read(ctx context.Context, ops []quipu.Op, results []quipu.Result) error {
+func (f *fixture) Read(ctx context.Context, ops []store.Op, results []store.Result) error {
 	err := f.Pool.Read(ctx, ops, results)
 	for i := range results {
 		results[i].Now = f.now().UnixMilli()
@@ -65,7 +65,7 @@ func (f *fixture) Read(ctx context.Context, ops []quipu.Op, results []quipu.Resu
 }
 
 // Do checks that a table store would accept the group.
-func (f *fixture) Do(ctx context.Context, ops []quipu.Op, groups []store.Group, results []quipu.Result) {
+func (f *fixture) Do(ctx context.Context, ops []store.Op, groups []store.Group, results []store.Result) {
 	if err := (pool.AtomicLimits{Sharded: true, Bytes: limit.ShardBatchBytes}).Check(ops, groups); err != nil {
 		f.t.Error(err)
 	}
@@ -74,21 +74,21 @@ func (f *fixture) Do(ctx context.Context, ops []quipu.Op, groups []store.Group, 
 		apply()
 	} else if code := f.intercept(ops, apply); code != quipu.CodeOK {
 		for i := range results {
-			results[i] = quipu.Result{Code: code}
+			results[i] = store.Result{Code: code}
 		}
 	}
 }
 
 // before runs action once, immediately before the next commit that has an operation of the given kind on a name with
 // the given prefix.
-func (f *fixture) before(kind quipu.Kind, prefix string, action func()) {
+func (f *fixture) before(kind store.Kind, prefix string, action func()) {
 	ran := false
 	f.t.Cleanup(func() {
 		if !ran {
 			f.t.Errorf("there was no %s of %q", kind, prefix)
 		}
 	})
-	f.intercept = func(ops []quipu.Op, apply func()) quipu.Code {
+	f.intercept = func(ops []store.Op, apply func()) quipu.Code {
 		for _, op := range ops {
 			if !ran && op.Kind == kind && strings.HasPrefix(op.Name, prefix) {
 				ran, f.intercept = true, nil
@@ -100,10 +100,10 @@ func (f *fixture) before(kind quipu.Kind, prefix string, action func()) {
 	}
 }
 
-func (f *fixture) do(op quipu.Op) {
+func (f *fixture) do(op store.Op) {
 	f.t.Helper()
 	op.Tenant = f.tenant
-	if _, err := metering.Commit(context.Background(), f.Pool, []quipu.Op{op}); err != nil {
+	if _, err := metering.Commit(context.Background(), f.Pool, []store.Op{op}); err != nil {
 		f.t.Fatal(err)
 	}
 }
@@ -219,7 +219,7 @@ func (f *fixture) streams() (n int) {
 
 func (f *fixture) checkStreamCount() {
 	f.t.Helper()
-	if got, want := f.list(streamsName)[streamsName].Whole, f.streams(); got != int64(want) {
+	if got, want := f.list(streamsName)[streamsName].Floor(), f.streams(); got != int64(want) {
 		f.t.Fatalf("the stream count is %d, but %d streams are stored", got, want)
 	}
 	owners := make(map[string]bool) // streams and senders
@@ -241,14 +241,14 @@ func (f *fixture) checkBuckets() {
 	all := f.list("")
 	histograms := make(map[string]map[float64]int64) // by the name of the count
 	for name, value := range all {
-		metric, labels, _ := naming.ParseSeries(name)
+		metric, labels, _ := quipu.ParseSeries(name)
 		if i, ok := findLabel(labels, "le"); ok {
 			bound, _ := strconv.ParseFloat(labels[i].Value, 64)
-			count := string(naming.AppendLabels([]byte(strings.TrimSuffix(metric, "bucket")+"count"), slices.Delete(labels, i, i+1)))
+			count := string(quipu.AppendLabels([]byte(strings.TrimSuffix(metric, "bucket")+"count"), slices.Delete(labels, i, i+1)))
 			if histograms[count] == nil {
 				histograms[count] = make(map[float64]int64)
 			}
-			histograms[count][bound] = value.Whole
+			histograms[count][bound] = value.Floor()
 		}
 	}
 	for count, buckets := range histograms {
@@ -256,7 +256,7 @@ func (f *fixture) checkBuckets() {
 		for _, bound := range slices.Sorted(maps.Keys(buckets)) {
 			values = append(values, buckets[bound])
 		}
-		if !slices.IsSorted(values) || values[len(values)-1] != all[count].Whole {
+		if !slices.IsSorted(values) || values[len(values)-1] != all[count].Floor() {
 			f.t.Fatalf("%s is %v, and has the buckets %v", count, all[count], buckets)
 		}
 	}

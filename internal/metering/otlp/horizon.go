@@ -8,7 +8,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/metering"
 	"github.com/quipudb/quipu/internal/naming"
@@ -37,16 +37,16 @@ func sliceName(start int64) string { return fmt.Sprintf("%s%019d", slicePrefix, 
 func valueName(stream string, i int) string { return valuePrefix + stream + "/" + strconv.Itoa(i) }
 
 // unchanged returns a precondition that holds if a name is still as a read found it.
-func unchanged(read *quipu.Result) quipu.Precondition {
+func unchanged(read *store.Result) store.Precondition {
 	if read.Existed {
-		return quipu.Precondition{Kind: quipu.IfRevision, Revision: read.Revision}
+		return store.Precondition{Kind: store.IfRevision, Revision: read.Revision}
 	}
-	return quipu.Precondition{Kind: quipu.IfAbsent}
+	return store.Precondition{Kind: store.IfAbsent}
 }
 
 // setIfUnchanged returns an operation that sets a name, if it is still as a read found it.
-func (b *batch) setIfUnchanged(name string, read *quipu.Result, value int64) quipu.Op {
-	return quipu.Op{Kind: quipu.KindSet, Tenant: b.tenant, Name: name, Value: quipu.Int(value), Options: &quipu.Options{If: unchanged(read)}}
+func (b *batch) setIfUnchanged(name string, read *store.Result, value int64) store.Op {
+	return store.Op{Kind: store.KindSet, Tenant: b.tenant, Name: name, Value: quipu.Int(value), Options: &store.Options{If: unchanged(read)}}
 }
 
 // horizonOps returns the operations that must create or move the horizon before the batch is committed, if any.
@@ -57,7 +57,7 @@ func (b *batch) setIfUnchanged(name string, read *quipu.Result, value int64) qui
 //
 // After log time was rewound, the horizon can be so far ahead that every point is either too old or too new. It then
 // moves back to the present, as the ledger's horizon for request IDs does, if a sender's clock confirms the time.
-func (b *batch) horizonOps() []quipu.Op {
+func (b *batch) horizonOps() []store.Op {
 	retention := int64(b.cfg.Metering.OTLP.Retention)
 	var newest int64
 	for i := range b.points {
@@ -69,23 +69,23 @@ func (b *batch) horizonOps() []quipu.Op {
 	const skew = int64(limit.MaxClockSkew)
 	isCurrent := func(p point) bool { return max(p.time-b.now, b.now-p.time) <= skew }
 	switch {
-	case b.horizon.Value.Whole-b.now > skew && slices.ContainsFunc(b.points, isCurrent):
+	case b.horizon.Value.Floor()-b.now > skew && slices.ContainsFunc(b.points, isCurrent):
 		horizon.Value = quipu.Int(b.now)
-		return []quipu.Op{horizon, mark}
+		return []store.Op{horizon, mark}
 	case newest == 0:
 		return nil
 	case !b.horizon.Existed:
 		horizon.Value = b.horizon.Value
-		return []quipu.Op{horizon, mark}
-	case b.mark.Value.Whole-b.now > retention: // the store's clock was set back
-		return []quipu.Op{mark}
-	case b.now-b.mark.Value.Whole < retention:
+		return []store.Op{horizon, mark}
+	case b.mark.Value.Floor()-b.now > retention: // the store's clock was set back
+		return []store.Op{mark}
+	case b.now-b.mark.Value.Floor() < retention:
 		return nil
 	}
 	// The senders' clocks limit the horizon too, so that a wrong clock in the store cannot move it into the future.
-	horizon.Value = quipu.Int(max(b.horizon.Value.Whole, min(b.mark.Value.Whole, newest)-retention/4))
+	horizon.Value = quipu.Int(max(b.horizon.Value.Floor(), min(b.mark.Value.Floor(), newest)-retention/4))
 	// Adding 0 starts a cleanup, or leaves the position of an unfinished one.
-	return []quipu.Op{horizon, mark, {Kind: quipu.KindAdd, Tenant: b.tenant, Name: sweepName}}
+	return []store.Op{horizon, mark, {Kind: store.KindAdd, Tenant: b.tenant, Name: sweepName}}
 }
 
 // positionDigits is the length of the prefix of a stream's ID that is stored as the position of the cleanup.
@@ -116,35 +116,35 @@ func (b *batch) watchHorizon() store.Watch {
 }
 
 // sweepSlices returns operations that delete the oldest sets of delta points.
-func (b *batch) sweepSlices(ctx context.Context) ([]quipu.Op, error) {
+func (b *batch) sweepSlices(ctx context.Context) ([]store.Op, error) {
 	const maxSlices = 256
 	page, err := b.cfg.Backend.List(ctx, store.ListRequest{
 		Target: store.ListHiddenNames, Tenant: b.tenant, Prefix: slicePrefix, Limit: maxSlices,
 	})
-	var ops []quipu.Op
+	var ops []store.Op
 	for _, e := range page.Entries {
-		if e.Name < sliceName(b.horizon.Value.Whole-b.horizon.Value.Whole%sliceLength) {
-			ops = append(ops, quipu.Op{Kind: quipu.KindDelete, Tenant: b.tenant, Name: e.Name})
+		if e.Name < sliceName(b.horizon.Value.Floor()-b.horizon.Value.Floor()%sliceLength) {
+			ops = append(ops, store.Op{Kind: store.KindDelete, Tenant: b.tenant, Name: e.Name})
 		}
 	}
 	return ops, err
 }
 
 // sweepStreams returns operations that delete the idle streams and senders in the next page, and update the position.
-func (b *batch) sweepStreams(ctx context.Context) ([]quipu.Op, error) {
+func (b *batch) sweepStreams(ctx context.Context) ([]store.Op, error) {
 	page, err := b.cfg.Backend.List(ctx, store.ListRequest{
 		Target: store.ListHiddenNames, Tenant: b.tenant, Prefix: timePrefix, Limit: limit.ListPage,
-		After: fmt.Sprintf("%s%0*x", timePrefix, positionDigits, b.sweepPosition.Value.Whole),
+		After: fmt.Sprintf("%s%0*x", timePrefix, positionDigits, b.sweepPosition.Value.Floor()),
 	})
 	if err != nil {
 		return nil, err
 	}
-	var ops []quipu.Op
+	var ops []store.Op
 	var deleted int64
 	space, starts := groupBytes, make(map[string]int64) // by sender, the latest start time of a deleted stream
 	for _, e := range page.Entries {
-		id, values := strings.TrimPrefix(e.Name, timePrefix), parseLayout(e.Value.Fraction).values
-		if e.Value.Whole >= b.horizon.Value.Whole {
+		id, values := strings.TrimPrefix(e.Name, timePrefix), parseLayout(e.Value.Fraction()).values
+		if e.Value.Floor() >= b.horizon.Value.Floor() {
 			continue
 		}
 		if space -= (values + 3) * maxStateOpBytes(b.tenant); space < 0 {
@@ -152,10 +152,10 @@ func (b *batch) sweepStreams(ctx context.Context) ([]quipu.Op, error) {
 			break
 		}
 		// The precondition fails if a point has arrived since the listing.
-		idle := &quipu.Options{If: quipu.Precondition{Kind: quipu.IfRevision, Revision: e.Revision}}
-		ops = append(ops, quipu.Op{Kind: quipu.KindDelete, Tenant: b.tenant, Name: e.Name, Options: idle})
+		idle := &store.Options{If: store.Precondition{Kind: store.IfRevision, Revision: e.Revision}}
+		ops = append(ops, store.Op{Kind: store.KindDelete, Tenant: b.tenant, Name: e.Name, Options: idle})
 		if len(id) == senderIDLength {
-			ops = append(ops, quipu.Op{Kind: quipu.KindSet, Tenant: b.tenant, Name: tombstoneName(id), Value: b.horizon.Value})
+			ops = append(ops, store.Op{Kind: store.KindSet, Tenant: b.tenant, Name: tombstoneName(id), Value: b.horizon.Value})
 		} else {
 			deleted++
 		}
@@ -163,10 +163,10 @@ func (b *batch) sweepStreams(ctx context.Context) ([]quipu.Op, error) {
 			sender, item := id[2*hashBytes:][:senderIDLength], id[2*hashBytes+senderIDLength:]
 			start, _ := strconv.ParseInt(item, startBase, 64)
 			id, starts[sender] = id[:2*hashBytes], max(starts[sender], start)
-			ops = append(ops, quipu.Op{Kind: quipu.KindRemoveField, Tenant: b.tenant, Name: startsName(sender), Member: item})
+			ops = append(ops, store.Op{Kind: store.KindRemoveField, Tenant: b.tenant, Name: startsName(sender), Member: item})
 		}
 		for i := range values {
-			ops = append(ops, quipu.Op{Kind: quipu.KindDelete, Tenant: b.tenant, Name: valueName(id, i)})
+			ops = append(ops, store.Op{Kind: store.KindDelete, Tenant: b.tenant, Name: valueName(id, i)})
 		}
 	}
 	cutoffs, err := b.raiseCutoffs(ctx, starts)
@@ -174,12 +174,13 @@ func (b *batch) sweepStreams(ctx context.Context) ([]quipu.Op, error) {
 		return nil, err
 	}
 	ops = append(cutoffs, ops...) // the deletion of a sender must come later
-	position := quipu.Op{Kind: quipu.KindDelete, Tenant: b.tenant, Name: sweepName, Options: &quipu.Options{If: unchanged(&b.sweepPosition)}}
+	position := store.Op{Kind: store.KindDelete, Tenant: b.tenant, Name: sweepName, Options: &store.Options{If: unchanged(&b.sweepPosition)}}
 	if page.More {
-		position.Kind = quipu.KindSet
-		if _, err := fmt.Sscanf(strings.TrimPrefix(page.After, timePrefix), "%15x", &position.Value.Whole); err != nil {
+		var after int64
+		if _, err := fmt.Sscanf(strings.TrimPrefix(page.After, timePrefix), "%15x", &after); err != nil {
 			return nil, err
 		}
+		position.Kind, position.Value = store.KindSet, quipu.Int(after)
 	}
-	return append(ops, position, quipu.Op{Kind: quipu.KindAdd, Tenant: b.tenant, Name: streamsName, Value: quipu.Int(-deleted)}), nil
+	return append(ops, position, store.Op{Kind: store.KindAdd, Tenant: b.tenant, Name: streamsName, Value: quipu.Int(-deleted)}), nil
 }

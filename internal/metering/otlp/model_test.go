@@ -9,10 +9,10 @@ import (
 	"testing"
 	"time"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/metering"
-	"github.com/quipudb/quipu/internal/naming"
+	"github.com/quipudb/quipu/internal/store"
 )
 
 // TestModel runs senders through an unreliable network and store. Every point arrives at least once within the
@@ -141,7 +141,7 @@ func (m *model) idle() {
 // whose requests thus run between the read and the commit of another request.
 func (f *fixture) injectFaults(r *rand.Rand, concurrently func()) {
 	nested := false
-	f.intercept = func(_ []quipu.Op, apply func()) quipu.Code {
+	f.intercept = func(_ []store.Op, apply func()) quipu.Code {
 		switch n := r.IntN(100); {
 		case n < 8:
 			return quipu.CodeNotReady
@@ -198,7 +198,7 @@ func (m *model) round() {
 		m.record(&m.senders[m.rand.IntN(len(m.senders))])
 		m.settle()
 	case 2:
-		m.do(quipu.Op{Kind: quipu.KindDropTenant})
+		m.do(store.Op{Kind: store.KindDropTenant})
 		m.sent, m.want = nil, make(map[string]int64)
 		for i := range m.senders {
 			m.restart(&m.senders[i])
@@ -209,13 +209,13 @@ func (m *model) round() {
 func (m *model) compare() {
 	got := make(map[string]int64)
 	hundredths := func(d quipu.Decimal) int64 {
-		if d.Fraction%1e16 != 0 {
+		if d.Fraction()%1e16 != 0 {
 			m.t.Fatalf("%v has a rounding error", d)
 		}
-		return d.Whole*100 + int64(d.Fraction/1e16)
+		return d.Floor()*100 + int64(d.Fraction()/1e16)
 	}
 	for name, value := range m.list("") {
-		metric, labels, _ := naming.ParseSeries(name)
+		metric, labels, _ := quipu.ParseSeries(name)
 		if i, ok := findLabel(labels, "le"); ok {
 			metric += labels[i].Value
 		}
@@ -373,7 +373,7 @@ func (m *rulesModel) round() {
 	got := m.list("")
 	for labels, want := range m.want {
 		for _, name := range []string{"m_total" + labels, "h_count" + labels} {
-			if n := got[name].Whole; n > want || n < want && !m.outages {
+			if n := got[name].Floor(); n > want || n < want && !m.outages {
 				m.t.Fatalf("%s is %d, want %d", name, n, want)
 			}
 		}

@@ -15,9 +15,10 @@ import (
 
 	"go.opentelemetry.io/collector/pdata/pmetric"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/metering"
+	"github.com/quipudb/quipu/internal/store"
 )
 
 const prometheusReceiver = "github.com/open-telemetry/opentelemetry-collector-contrib/receiver/prometheusreceiver"
@@ -159,7 +160,7 @@ func TestLostFirstExport(t *testing.T) {
 
 	t.Run("baseline arrives during the commit", func(t *testing.T) {
 		f, p := newFixture(t, defaults), testPoint{resource: scraped, start: epoch}
-		f.before(quipu.KindSet, timePrefix, func() { f.export(Baseline, p.at(epoch, 1000)) })
+		f.before(store.KindSet, timePrefix, func() { f.export(Baseline, p.at(epoch, 1000)) })
 		f.send(together(p.at(second(10), 1010)))
 		f.check("m_total", "10")
 	})
@@ -224,7 +225,7 @@ func TestRestartInBuckets(t *testing.T) {
 			f := newFixture(t, defaults)
 			f.export(Baseline, row.first)
 			f.send(together(row.second), row.warnings...)
-			if got := f.list("m_count")["m_count"].Whole; got != row.want {
+			if got := f.list("m_count")["m_count"].Floor(); got != row.want {
 				t.Errorf("the count is %d, want %d", got, row.want)
 			}
 		})
@@ -264,7 +265,7 @@ func TestPointsOfOneStream(t *testing.T) {
 		}
 		got := f.list("")
 		for name, want := range map[string]int64{`m_total{i="0"}`: 16, `m_total{i="399"}`: 14, "h_count": 4, "h_sum": 6, `h_bucket{le="1"}`: 2} {
-			if got[name].Whole != want {
+			if got[name].Floor() != want {
 				t.Errorf("delta=%v: %s is %v, want %d", delta, name, got[name], want)
 			}
 		}
@@ -384,7 +385,7 @@ func TestConcurrentBounds(t *testing.T) {
 				if setup&2 != 0 {
 					f.export(Accepted, point(1, 1))
 				}
-				f.before(quipu.KindAdd, "m_count", func() { f.export(Accepted, point(2, a...)) })
+				f.before(store.KindAdd, "m_count", func() { f.export(Accepted, point(2, a...)) })
 				f.export(Accepted, point(3, b...))
 				f.checkBuckets()
 			}
@@ -585,7 +586,7 @@ func TestAmbiguousCases(t *testing.T) {
 		f.replay(filepath.Join("testdata", "ambiguous", file+".json"))
 		var total int64
 		for _, value := range f.list("") {
-			total += value.Whole
+			total += value.Floor()
 		}
 		if total != want.total || !strings.Contains(log.String(), "tenant=t metric=orders reason="+want.reason) {
 			t.Errorf("%s: got %d and the log %q, want %v", file, total, log, want)

@@ -26,14 +26,14 @@ import (
 
 	"go.opentelemetry.io/collector/pdata/pmetric"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/metering"
-	"github.com/quipudb/quipu/internal/naming"
+	"github.com/quipudb/quipu/internal/store"
 )
 
 // resource holds the properties that the points of one ResourceMetrics message share.
 type resource struct {
-	labels []naming.Label
+	labels []quipu.Label
 	// identity covers all attributes. processIdentity omits those that a Collector may add, if hasInstanceID is true.
 	identity, processIdentity identity
 	senderID                  string
@@ -101,9 +101,9 @@ func isPollingScope(name string) bool {
 // sender is the state of a sender's record. Its names are those of a stream with two values, and so is its cleanup.
 type sender struct {
 	id     string
-	record quipu.Result // the value is at or after the time of each of the sender's streams
+	record store.Result // the value is at or after the time of each of the sender's streams
 	// cutoff and tombstone are read only if hasOldStart is true.
-	cutoff, tombstone quipu.Result
+	cutoff, tombstone store.Result
 	hasOldStart       bool
 
 	// The effects of the planned points.
@@ -114,7 +114,7 @@ type sender struct {
 
 // layout returns the layout of the sender's record. It has the flag unknownStart once a point of the sender has had it.
 func (s *sender) layout() layout {
-	return layout{parts: 1, values: 2, flags: s.flags | parseLayout(s.record.Value.Fraction).flags}
+	return layout{parts: 1, values: 2, flags: s.flags | parseLayout(s.record.Value.Fraction()).flags}
 }
 
 // warnOfLostBaseline warns if p, a first point that counts in full, may follow a baseline that was lost. A Collector that
@@ -153,13 +153,13 @@ func (b *batch) readSenders(ctx context.Context) error {
 		case s == nil || s.sender == nil:
 		case s.known && p.time > s.time:
 			r.continued[p.start] = true
-		case !s.known && p.start < b.horizon.Value.Whole:
+		case !s.known && p.start < b.horizon.Value.Floor():
 			if !s.sender.hasOldStart {
 				s.sender.hasOldStart = true
 				reads.stat(cutoffName(r.senderID), &s.sender.cutoff)
 				reads.stat(tombstoneName(r.senderID), &s.sender.tombstone)
 			}
-			reads.add(quipu.Op{Kind: quipu.KindGetField, Name: startsName(r.senderID), Member: formatStart(p.start)}, &s.siblings)
+			reads.add(store.Op{Kind: store.KindGetField, Name: startsName(r.senderID), Member: formatStart(p.start)}, &s.siblings)
 		}
 	}
 	_, err := reads.run(ctx, b)
@@ -169,7 +169,7 @@ func (b *batch) readSenders(ctx context.Context) error {
 // mayBeNew reports whether an unknown stream that started before the horizon has never had state.
 func (p *point) mayBeNew() bool {
 	s := p.stream.sender
-	return s != nil && !p.metric.collected && s.cutoff.Existed && p.start >= max(s.cutoff.Value.Whole, s.minCutoff)
+	return s != nil && !p.metric.collected && s.cutoff.Existed && p.start >= max(s.cutoff.Value.Floor(), s.minCutoff)
 }
 
 // joinsRunningProcess reports whether the process has exported before, and the stream of p does not replace another. If a
@@ -179,30 +179,30 @@ func (p *point) joinsRunningProcess() bool {
 	if !s.siblings.MemberExisted {
 		return len(r.continued) > 0
 	}
-	return r.continued[p.start] && r.pointsWithStart(p.start) > s.siblings.Value.Whole+s.sender.newStarts[p.start]
+	return r.continued[p.start] && r.pointsWithStart(p.start) > s.siblings.Value.Floor()+s.sender.newStarts[p.start]
 }
 
 // senderOps appends the operations that update the record of s.
-func (b *batch) senderOps(ops []quipu.Op, s *sender) []quipu.Op {
-	if s.time > s.record.Value.Whole || s.flags&^parseLayout(s.record.Value.Fraction).flags != 0 {
+func (b *batch) senderOps(ops []store.Op, s *sender) []store.Op {
+	if s.time > s.record.Value.Floor() || s.flags&^parseLayout(s.record.Value.Fraction()).flags != 0 {
 		// The margin spares most exports this write, on which replicas would conflict.
 		op := b.setIfUnchanged(timePrefix+s.id, &s.record, 0)
-		op.Value.Whole = max(s.record.Value.Whole, s.time+int64(b.cfg.Metering.OTLP.Retention/8))
-		op.Value.Fraction = s.layout().fraction()
+		until := max(s.record.Value.Floor(), s.time+int64(b.cfg.Metering.OTLP.Retention/8))
+		op.Value = quipu.NewDecimal(until, s.layout().fraction())
 		ops = append(ops, op)
 	}
 	switch {
-	case s.record.Existed && s.cutoff.Existed && s.minCutoff > s.cutoff.Value.Whole:
+	case s.record.Existed && s.cutoff.Existed && s.minCutoff > s.cutoff.Value.Floor():
 		ops = append(ops, b.setIfUnchanged(cutoffName(s.id), &s.cutoff, s.minCutoff))
 	case s.record.Existed || s.time == 0: // the cutoff stays, or the sender gets no record
 	case s.hasOldStart:
-		ops = append(ops, b.setIfUnchanged(cutoffName(s.id), &s.cutoff, max(s.tombstone.Value.Whole, s.minCutoff)))
+		ops = append(ops, b.setIfUnchanged(cutoffName(s.id), &s.cutoff, max(s.tombstone.Value.Floor(), s.minCutoff)))
 	default: // all of the new sender's streams started after the horizon
-		ops = append(ops, b.setIfUnchanged(cutoffName(s.id), &s.cutoff, b.horizon.Value.Whole))
+		ops = append(ops, b.setIfUnchanged(cutoffName(s.id), &s.cutoff, b.horizon.Value.Floor()))
 	}
 	for start, n := range s.newStarts {
-		ops = append(ops, quipu.Op{
-			Kind: quipu.KindAddField, Tenant: b.tenant, Name: startsName(s.id), Member: formatStart(start), Value: quipu.Int(n),
+		ops = append(ops, store.Op{
+			Kind: store.KindAddField, Tenant: b.tenant, Name: startsName(s.id), Member: formatStart(start), Value: quipu.Int(n),
 		})
 	}
 	return ops
@@ -217,10 +217,10 @@ func (b *batch) warnOfSharedStarts(ctx context.Context) error {
 	if len(b.firstPoints) == 0 {
 		return nil
 	}
-	ops := make([]quipu.Op, len(b.firstPoints))
+	ops := make([]store.Op, len(b.firstPoints))
 	for i, p := range b.firstPoints {
 		series := slices.Clone(p.metric.identity).attributes(sortAttributes(nil, p.attributes)).number(uint64(p.start)).digest()
-		ops[i] = quipu.Op{Kind: quipu.KindAddItem, Tenant: b.tenant, Name: b.sliceOf(p.start), Member: hex.EncodeToString(series[:hashBytes])}
+		ops[i] = store.Op{Kind: store.KindAddItem, Tenant: b.tenant, Name: b.sliceOf(p.start), Member: hex.EncodeToString(series[:hashBytes])}
 	}
 	results, err := metering.Commit(ctx, b.cfg.Backend, ops)
 	if err != nil {
@@ -234,19 +234,19 @@ func (b *batch) warnOfSharedStarts(ctx context.Context) error {
 
 // raiseCutoffs returns the operations that move the cutoff of each sender past the given start time of a deleted stream.
 // A sender without a record needs none, because its tombstone is after all its streams.
-func (b *batch) raiseCutoffs(ctx context.Context, starts map[string]int64) (ops []quipu.Op, err error) {
+func (b *batch) raiseCutoffs(ctx context.Context, starts map[string]int64) (ops []store.Op, err error) {
 	var reads readSet
-	cutoffs := make(map[string]*quipu.Result)
+	cutoffs := make(map[string]*store.Result)
 	for id := range starts {
-		cutoffs[id] = new(quipu.Result)
+		cutoffs[id] = new(store.Result)
 		reads.stat(cutoffName(id), cutoffs[id])
 	}
 	if _, err := reads.run(ctx, b); err != nil {
 		return nil, err
 	}
 	for id, cutoff := range cutoffs {
-		if cutoff.Existed && starts[id] >= cutoff.Value.Whole {
-			ops = append(ops, b.setIfUnchanged(cutoffName(id), cutoff, min(starts[id], b.horizon.Value.Whole)+1))
+		if cutoff.Existed && starts[id] >= cutoff.Value.Floor() {
+			ops = append(ops, b.setIfUnchanged(cutoffName(id), cutoff, min(starts[id], b.horizon.Value.Floor())+1))
 		}
 	}
 	return ops, nil

@@ -4,16 +4,17 @@ import (
 	"context"
 	"time"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/limit"
+	"github.com/quipudb/quipu/internal/store"
 )
 
 // series is the state of a name that holds a total.
 type series struct {
 	name  string
-	kind  quipu.NameKind
+	kind  store.NameKind
 	value quipu.Decimal
-	guard quipu.Precondition // holds while the stored series is unchanged
+	guard store.Precondition // holds while the stored series is unchanged
 }
 
 // seriesTable holds the series that a batch may write, and the tenant's capacity for new series.
@@ -50,9 +51,9 @@ func (t *seriesTable) resolve(p *point, overflow bool) (missing int64) {
 			if overflow {
 				name = string(p.metric.appendOverflowName(nil, output))
 			}
-			if s = t.lookup(name); output.filled && s.kind != quipu.KindCounter {
+			if s = t.lookup(name); output.filled && s.kind != store.KindCounter {
 				s = nil
-			} else if s.kind == quipu.KindNone {
+			} else if s.kind == store.KindNone {
 				missing++
 			}
 		}
@@ -62,15 +63,15 @@ func (t *seriesTable) resolve(p *point, overflow bool) (missing int64) {
 }
 
 // readWithSeries reads the unread series together with ops, and returns the results of ops.
-func (b *batch) readWithSeries(ctx context.Context, ops []quipu.Op) ([]quipu.Result, error) {
+func (b *batch) readWithSeries(ctx context.Context, ops []store.Op) ([]store.Result, error) {
 	first := len(ops)
 	for _, s := range b.unread {
-		ops = append(ops, quipu.Op{Kind: quipu.KindStat, Tenant: b.tenant, Name: s.name})
+		ops = append(ops, store.Op{Kind: store.KindStat, Tenant: b.tenant, Name: s.name})
 	}
 	if len(ops) == 0 {
 		return nil, nil
 	}
-	results := make([]quipu.Result, len(ops))
+	results := make([]store.Result, len(ops))
 	if err := b.cfg.Backend.Read(ctx, ops, results); err != nil {
 		return nil, err
 	}
@@ -89,20 +90,20 @@ func (b *batch) readWithSeries(ctx context.Context, ops []quipu.Op) ([]quipu.Res
 
 // readSet collects reads, each with the place for its result.
 type readSet struct {
-	ops     []quipu.Op
-	targets []*quipu.Result
+	ops     []store.Op
+	targets []*store.Result
 }
 
-func (r *readSet) add(op quipu.Op, target *quipu.Result) {
+func (r *readSet) add(op store.Op, target *store.Result) {
 	r.ops, r.targets = append(r.ops, op), append(r.targets, target)
 }
 
-func (r *readSet) stat(name string, target *quipu.Result) {
-	r.add(quipu.Op{Kind: quipu.KindStat, Name: name}, target)
+func (r *readSet) stat(name string, target *store.Result) {
+	r.add(store.Op{Kind: store.KindStat, Name: name}, target)
 }
 
 // run does the reads for the tenant of b, together with ops, and returns the results of ops.
-func (r *readSet) run(ctx context.Context, b *batch, ops ...quipu.Op) ([]quipu.Result, error) {
+func (r *readSet) run(ctx context.Context, b *batch, ops ...store.Op) ([]store.Result, error) {
 	for i := range r.ops {
 		r.ops[i].Tenant = b.tenant
 	}
@@ -120,7 +121,7 @@ func (r *readSet) run(ctx context.Context, b *batch, ops ...quipu.Op) ([]quipu.R
 func (b *batch) readCapacity(ctx context.Context) (err error) {
 	var missing int64
 	for _, s := range b.series {
-		if s.kind == quipu.KindNone {
+		if s.kind == store.KindNone {
 			missing++
 		}
 	}
@@ -174,15 +175,15 @@ func (b *batch) addIncrements(p *point) Outcome {
 		if source := p.outputs[i].source; source != noSource {
 			increment = b.changes[source].increment
 		}
-		ok := s == nil || !b.full[s.name] && (s.kind == quipu.KindNone || s.kind == quipu.KindCounter)
+		ok := s == nil || !b.full[s.name] && (s.kind == store.KindNone || s.kind == store.KindCounter)
 		if s != nil && ok && i >= firstBucketSample {
 			if i == len(b.targets)-1 {
-				below = b.targets[countSample].value.Whole
+				below = b.targets[countSample].value.Floor()
 			}
-			if s.kind == quipu.KindNone { // a new bucket starts with the observations that are certain to be in it
+			if s.kind == store.KindNone { // a new bucket starts with the observations that are certain to be in it
 				increment, ok = increment.Add(quipu.Int(below))
 			} else {
-				below = s.value.Whole
+				below = s.value.Floor()
 			}
 		}
 		if s != nil && ok {
@@ -210,7 +211,7 @@ func (b *batch) addIncrements(p *point) Outcome {
 			continue
 		}
 		increment := b.increments[i]
-		s.kind = quipu.KindCounter
+		s.kind = store.KindCounter
 		s.value, _ = s.value.Add(increment)
 		b.tally.Add(s.name, increment)
 		if hasHistory(i) && increment.Sign() != 0 {

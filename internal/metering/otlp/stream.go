@@ -3,13 +3,14 @@ package otlp
 import (
 	"time"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
+	"github.com/quipudb/quipu/internal/store"
 )
 
 // stream is the state of a cumulative stream. A batch reads it, and updates it for each point that it accepts.
 type stream struct {
 	timeName string
-	guard    quipu.Precondition // holds while the stored state is unchanged
+	guard    store.Precondition // holds while the stored state is unchanged
 	guarded  bool               // the batch already has an operation with guard
 	known    bool
 	time     int64 // the latest activeTime of a point
@@ -17,7 +18,7 @@ type stream struct {
 	values   []streamValue
 
 	sender   *sender      // nil without a start time
-	siblings quipu.Result // the number of the sender's streams with the same start time; see readSenders
+	siblings store.Result // the number of the sender's streams with the same start time; see readSenders
 }
 
 // layout describes the values of a stream. It shares one counter with the stream's time, so that a point needs no further
@@ -88,7 +89,7 @@ func (s *stream) fell(p *point, n int) (fell, certain bool) {
 	// Taking such a scrape for a restart would count the previous count again. Only if the count has doubled is
 	// that the smaller error.
 	var tolerance int64
-	if count := s.values[countSample].value.Whole; p.samples[countSample].value.Whole/2 < count {
+	if count := s.values[countSample].value.Floor(); p.samples[countSample].value.Floor()/2 < count {
 		tolerance = 2 + count/100
 	}
 	var below int64 // the growth of the lower buckets
@@ -102,7 +103,7 @@ func (s *stream) fell(p *point, n int) (fell, certain bool) {
 		if i == countSample || (p.flags|s.layout.flags)&inexactBuckets != 0 {
 			continue
 		}
-		growth := p.samples[i].value.Whole - s.values[i].value.Whole
+		growth := p.samples[i].value.Floor() - s.values[i].value.Floor()
 		fell, certain = fell || growth < below, certain || below-growth > tolerance
 		below = growth
 	}
@@ -171,10 +172,10 @@ func (s *stream) diff(p *point, countsInFull bool, changes []change) Outcome {
 		changed = changed || changes[i].store
 	}
 	// Any earlier observation may be in a bucket with a new bound, so only the excess is certain to be new.
-	earlier := changes[countSample].next.Whole - changes[countSample].increment.Whole
+	earlier := changes[countSample].next.Floor() - changes[countSample].increment.Floor()
 	for i := c.shared; i < len(p.samples); i++ {
 		value := p.samples[i].value
-		changes[i] = change{value, quipu.Decimal{Whole: max(value.Whole-earlier, 0)}, c.newest}
+		changes[i] = change{value, quipu.Int(max(value.Floor()-earlier, 0)), c.newest}
 	}
 	switch {
 	case c.baseline:
@@ -210,23 +211,23 @@ func (s *stream) sampleChange(p *point, i int, c comparison) (_ change, ok bool)
 }
 
 // update applies the result of diff, and appends the operations that store it.
-func (s *stream) update(ops []quipu.Op, tenant string, p *point, changes []change) []quipu.Op {
+func (s *stream) update(ops []store.Op, tenant string, p *point, changes []change) []store.Op {
 	if !s.known || changes[len(changes)-1].store {
 		s.layout.bounds, s.layout.values = p.bounds, max(s.layout.values, len(changes))
 	}
 	s.layout.flags |= p.flags
 	s.layout.parts = min(max(s.layout.parts, p.parts), maxParts)
 	s.known, s.time = true, max(s.time, p.activeTime())
-	op := quipu.Op{Kind: quipu.KindSet, Tenant: tenant, Name: s.timeName}
+	op := store.Op{Kind: store.KindSet, Tenant: tenant, Name: s.timeName}
 	if !s.guarded {
-		s.guarded, op.Options = true, &quipu.Options{If: s.guard}
+		s.guarded, op.Options = true, &store.Options{If: s.guard}
 	}
-	op.Value = quipu.Decimal{Whole: s.time, Fraction: s.layout.fraction()}
+	op.Value = quipu.NewDecimal(s.time, s.layout.fraction())
 	ops = append(ops, op)
 	for i := range changes {
 		if v := &s.values[i]; changes[i].store {
 			v.value, v.stored = changes[i].next, true
-			op := quipu.Op{Kind: quipu.KindSet, Tenant: tenant, Name: v.name, Value: v.value}
+			op := store.Op{Kind: store.KindSet, Tenant: tenant, Name: v.name, Value: v.value}
 			ops = append(ops, op)
 		}
 	}

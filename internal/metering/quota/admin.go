@@ -5,9 +5,10 @@ import (
 	"slices"
 	"time"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/metering"
+	"github.com/quipudb/quipu/internal/store"
 )
 
 // setUsage implements SetUsage.
@@ -60,10 +61,10 @@ func (t *transaction) delete(q Quota) (existed bool, err error) {
 	// Unless log time was set back, latest is one of the other two.
 	for _, p := range []*period{latest, current, newPeriod(q, current.start)} {
 		for _, name := range p.names.all() {
-			t.write(quipu.Op{Kind: quipu.KindDelete, Name: name})
+			t.write(store.Op{Kind: store.KindDelete, Name: name})
 		}
 	}
-	t.write(quipu.Op{Kind: quipu.KindDelete, Name: q.latestName()})
+	t.write(store.Op{Kind: store.KindDelete, Name: q.latestName()})
 	return true, nil
 }
 

@@ -5,8 +5,7 @@ import (
 	"errors"
 	"time"
 
-	"github.com/quipudb/quipu"
-	"github.com/quipudb/quipu/client"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/metering"
 	"github.com/quipudb/quipu/internal/store"
@@ -171,16 +170,17 @@ func (d *decoder) text() string {
 }
 
 func (e *encoder) decimal(v quipu.Decimal) {
-	e.int(v.Whole)
-	e.int(int64(v.Fraction))
+	e.int(v.Floor())
+	e.int(int64(v.Fraction()))
 }
 
 func (d *decoder) decimal() quipu.Decimal {
-	v := quipu.Decimal{Whole: d.int(), Fraction: uint64(d.int())}
-	if v.Fraction >= quipu.FractionScale {
+	floor, fraction := d.int(), uint64(d.int())
+	if fraction >= quipu.FractionScale {
 		d.fail()
+		return quipu.Decimal{}
 	}
-	return v
+	return quipu.NewDecimal(floor, fraction)
 }
 
 // time encodes whole seconds and the offset from UTC, so that decoding needs no time zone database.
@@ -241,11 +241,11 @@ func (e *encoder) reservation(r *Reservation) {
 
 func (d *decoder) reservation() *Reservation {
 	r := &Reservation{
-		ID: d.text(), State: client.ReservationState(d.text()), Amount: d.decimal(), Settled: d.decimal(),
+		ID: d.text(), State: quipu.ReservationState(d.text()), Amount: d.decimal(), Settled: d.decimal(),
 		ExpiresAt: d.time(), SettleBy: d.time(), Replayed: d.flag(),
 	}
 	for range d.intIn(1, limit.QuotasPerRequest) {
-		r.Quotas = append(r.Quotas, client.ReservedQuota{QuotaStatus: d.status(), Amount: d.decimal(), Settled: d.decimal()})
+		r.Quotas = append(r.Quotas, quipu.ReservedQuota{QuotaStatus: d.status(), Amount: d.decimal(), Settled: d.decimal()})
 	}
 	return r
 }

@@ -6,8 +6,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/quipudb/quipu"
-	"github.com/quipudb/quipu/client"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/metering"
 )
 
@@ -32,7 +31,7 @@ func FuzzEncoding(f *testing.F) {
 	for _, result := range []Result{
 		{Quotas: []Status{status}},
 		{Err: &Denial{status, dec("7")}},
-		{Reservation: &Reservation{ID: "r", Quotas: []client.ReservedQuota{{QuotaStatus: status}}}, Err: quipu.ErrReservationClosed},
+		{Reservation: &Reservation{ID: "r", Quotas: []quipu.ReservedQuota{{QuotaStatus: status}}}, Err: quipu.ErrReservationClosed},
 	} {
 		f.Add(string(appendReply(nil, &result)))
 	}

@@ -6,11 +6,9 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/quipudb/quipu"
-	"github.com/quipudb/quipu/client"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/metering"
-	"github.com/quipudb/quipu/internal/naming"
 	"github.com/quipudb/quipu/internal/store"
 )
 
@@ -26,7 +24,7 @@ func (s Service) List(ctx context.Context, req store.ListRequest) (quotas []Stat
 	for _, e := range page.Entries {
 		name, stepName := cutLast(e.Name, " ")
 		if step, ok := metering.ParseStep(stepName); ok && strings.HasPrefix(name, req.Prefix) {
-			periods = append(periods, newPeriod(Quota{Name: name, Step: step}, e.Value.Whole))
+			periods = append(periods, newPeriod(Quota{Name: name, Step: step}, e.Value.Floor()))
 		}
 	}
 	if err := v.load(periods...); err != nil {
@@ -75,9 +73,9 @@ func (s Service) ListByShare(ctx context.Context, req store.ListRequest, minShar
 
 // scaled returns d times quipu.FractionScale. Floating point would miss a quota that is exactly at a share.
 func scaled(d quipu.Decimal) *big.Int {
-	n := big.NewInt(d.Whole)
+	n := big.NewInt(d.Floor())
 	n.Mul(n, big.NewInt(quipu.FractionScale))
-	return n.Add(n, new(big.Int).SetUint64(d.Fraction))
+	return n.Add(n, new(big.Int).SetUint64(d.Fraction()))
 }
 
 func cutLast(s, separator string) (before, after string) {
@@ -86,13 +84,13 @@ func cutLast(s, separator string) (before, after string) {
 }
 
 // ListReservations is like List for the open reservations. req.Prefix selects their IDs.
-func (s Service) ListReservations(ctx context.Context, req store.ListRequest) (open []client.OpenReservation, next string, err error) {
+func (s Service) ListReservations(ctx context.Context, req store.ListRequest) (open []quipu.OpenReservation, next string, err error) {
 	v, page, err := s.listNames(ctx, req, openPrefix)
 	if err != nil {
 		return nil, "", err
 	}
 	for _, e := range page.Entries {
-		open = append(open, client.OpenReservation{ID: e.Name, Amount: e.Value, ExpiresAt: v.localTime(e.ExpireAt / 1000)})
+		open = append(open, quipu.OpenReservation{ID: e.Name, Amount: e.Value, ExpiresAt: v.localTime(e.ExpireAt / 1000)})
 	}
 	return open, page.After, nil
 }
@@ -132,7 +130,7 @@ func AppendMetrics(dst []byte, quotas []Status) []byte {
 		for i := range quotas {
 			s := &quotas[i]
 			dst = append(dst, metric.name...)
-			dst = naming.AppendLabels(dst, []naming.Label{{Name: "quota", Value: s.Name}, {Name: "step", Value: s.Step}})
+			dst = quipu.AppendLabels(dst, []quipu.Label{{Name: "quota", Value: s.Name}, {Name: "step", Value: s.Step}})
 			dst = append(metric.value(s).Append(append(dst, ' ')), '\n')
 		}
 	}

@@ -9,9 +9,10 @@ import (
 	"testing"
 	"time"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/metering"
+	"github.com/quipudb/quipu/internal/store"
 	"github.com/quipudb/quipu/internal/testutil/memstore"
 )
 
@@ -89,7 +90,7 @@ func (m *model) amounts(q Quota, at time.Time) (used, reserved int64, last *Quot
 	for _, a := range m.reservations {
 		for _, other := range a.Quotas {
 			if sameQuota(other, q) && m.state(a) == "open" && startOf(q, a.at).Equal(startOf(q, at)) {
-				reserved += other.Amount.Whole
+				reserved += other.Amount.Floor()
 			}
 		}
 	}
@@ -130,7 +131,7 @@ func (m *model) deny(quotas []Quota) (denial string) {
 		used, reserved, _ := m.amounts(q, m.now)
 		var wait time.Duration
 		text := m.status(q, m.now) + ", quota-exceeded"
-		switch room := q.Limit.Whole - q.Amount.Whole; {
+		switch room := q.Limit.Floor() - q.Amount.Floor(); {
 		case room < 0:
 			wait, text = forever, text+" amount"
 		case used > room && q.Step == metering.Total:
@@ -180,7 +181,7 @@ func (m *model) consume(quotas []Quota) (string, bool) {
 		return denial, false
 	}
 	for _, q := range quotas {
-		m.changes = append(m.changes, change{q, m.now, q.Amount.Whole})
+		m.changes = append(m.changes, change{q, m.now, q.Amount.Floor()})
 	}
 	return m.statuses(quotas, m.now), true
 }
@@ -191,7 +192,7 @@ func (m *model) setUsage(quotas []Quota) (string, bool) {
 		return "no-quota", false
 	}
 	used, _, _ := m.amounts(*q, m.now)
-	m.changes = append(m.changes, change{*q, m.now, quotas[0].Amount.Whole - used})
+	m.changes = append(m.changes, change{*q, m.now, quotas[0].Amount.Floor() - used})
 	return m.statuses(quotas, m.now), true
 }
 
@@ -245,14 +246,14 @@ func (m *model) settle(r Request) string {
 	}
 	var amounts []int64
 	for _, q := range r.Quotas {
-		amounts = append(amounts, q.Amount.Whole)
+		amounts = append(amounts, q.Amount.Floor())
 	}
 	unlisted := a.Quotas[len(r.Quotas):]
 	for _, q := range unlisted {
-		if q.Amount != unlisted[0].Amount && r.DefaultAmount.Whole != 0 {
+		if q.Amount != unlisted[0].Amount && r.DefaultAmount.Floor() != 0 {
 			return "invalid amount"
 		}
-		amounts = append(amounts, r.DefaultAmount.Whole)
+		amounts = append(amounts, r.DefaultAmount.Floor())
 	}
 	if slices.Equal(a.settled, amounts) {
 		return m.reservation(id) + ", replayed"
@@ -307,15 +308,15 @@ func (m *model) randomRequest(rng *rand.Rand, seed uint64, step int) Request {
 	actions := []Action{Consume, Consume, Reserve, Reserve, Reserve, Reserve, Settle, Settle, Settle, Settle, SetUsage, Delete}
 	r := Request{
 		Action:        actions[rng.IntN(len(actions))],
-		ID:            quipu.RequestID{Key: fmt.Sprint(n, "/", m.now.YearDay())}, // older request IDs may be forgotten
+		ID:            store.RequestID{Key: fmt.Sprint(n, "/", m.now.YearDay())}, // older request IDs may be forgotten
 		ReservationID: fmt.Sprint("id", n),
 		TimeoutMs:     1 + own.Int64N(90_000),
 	}
 	amount := func() quipu.Decimal { return quipu.Int(own.Int64N(3)*3 + rng.Int64N(30)/29) }
 	for _, i := range own.Perm(len(modelQuotas))[:1+own.IntN(3)] {
 		q := modelQuotas[i]
-		q.Limit.Whole = rng.Int64N(q.Limit.Whole)
-		q.Amount.Whole = 1 + amount().Whole
+		q.Limit = quipu.NewDecimal(rng.Int64N(q.Limit.Floor()), q.Limit.Fraction())
+		q.Amount = quipu.NewDecimal(1+amount().Floor(), q.Amount.Fraction())
 		r.Quotas = append(r.Quotas, q)
 	}
 	switch r.Action {

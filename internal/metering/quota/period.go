@@ -7,7 +7,7 @@ import (
 	"strconv"
 	"time"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/metering"
 	"github.com/quipudb/quipu/internal/store"
 )
@@ -117,8 +117,8 @@ type view struct {
 }
 
 // read executes ops at one point in time.
-func (v *view) read(ops ...quipu.Op) ([]quipu.Result, error) {
-	results := make([]quipu.Result, len(ops))
+func (v *view) read(ops ...store.Op) ([]store.Result, error) {
+	results := make([]store.Result, len(ops))
 	if len(ops) == 0 {
 		return results, nil
 	}
@@ -133,13 +133,13 @@ func (v *view) read(ops ...quipu.Op) ([]quipu.Result, error) {
 }
 
 func (v *view) scanFields(name, prefix string, visit func(*store.ListEntry) error) error {
-	req := store.ListRequest{Target: store.ListItems, Kind: quipu.KindHash, Tenant: v.Tenant, Name: name, Prefix: prefix}
+	req := store.ListRequest{Target: store.ListItems, Kind: store.KindHash, Tenant: v.Tenant, Name: name, Prefix: prefix}
 	return metering.Scan(v.ctx, v.reader, req, visit)
 }
 
 // latestPeriod returns the last period in which q admitted a request. If there is none, the result does not exist.
 func (v *view) latestPeriod(q Quota) (*period, error) {
-	results, err := v.read(quipu.Op{Kind: quipu.KindGet, Name: q.latestName()})
+	results, err := v.read(store.Op{Kind: store.KindGet, Name: q.latestName()})
 	if err != nil {
 		return nil, err
 	}
@@ -147,7 +147,7 @@ func (v *view) latestPeriod(q Quota) (*period, error) {
 	if !results[0].Existed {
 		return &period{quota: q}, nil
 	}
-	p := newPeriod(q, results[0].Value.Whole)
+	p := newPeriod(q, results[0].Value.Floor())
 	p.isLatest = true
 	return p, v.load(p)
 }
@@ -186,15 +186,15 @@ func (p *period) lastSettings() Quota {
 // load reads the state of each period that is stored. The amounts of one period are from a single point in time.
 func (v *view) load(periods ...*period) error {
 	const readsPerPeriod = 6
-	ops := make([]quipu.Op, 0, len(periods)*readsPerPeriod)
+	ops := make([]store.Op, 0, len(periods)*readsPerPeriod)
 	for _, p := range periods {
 		ops = append(ops,
-			quipu.Op{Kind: quipu.KindGet, Name: p.names.start},
-			quipu.Op{Kind: quipu.KindGet, Name: p.names.startDate},
-			quipu.Op{Kind: quipu.KindGet, Name: p.names.limit},
-			quipu.Op{Kind: quipu.KindGet, Name: p.names.used},
-			quipu.Op{Kind: quipu.KindGetField, Name: p.names.holds, Member: reservedField},
-			quipu.Op{Kind: quipu.KindGetField, Name: p.names.holds, Member: firstExpiryField})
+			store.Op{Kind: store.KindGet, Name: p.names.start},
+			store.Op{Kind: store.KindGet, Name: p.names.startDate},
+			store.Op{Kind: store.KindGet, Name: p.names.limit},
+			store.Op{Kind: store.KindGet, Name: p.names.used},
+			store.Op{Kind: store.KindGetField, Name: p.names.holds, Member: reservedField},
+			store.Op{Kind: store.KindGetField, Name: p.names.holds, Member: firstExpiryField})
 	}
 	results, err := v.read(ops...)
 	if err != nil {
@@ -208,9 +208,9 @@ func (v *view) load(periods ...*period) error {
 			continue
 		}
 		p.state = state{
-			start: start.Value.Whole, startDate: time.Unix(startDate.Value.Whole, 0).UTC(),
+			start: start.Value.Floor(), startDate: time.Unix(startDate.Value.Floor(), 0).UTC(),
 			limit: limit.Value, used: used.Value, reserved: reserved.Value,
-			firstExpiry: firstExpiry.Value.Whole, expireAt: start.ExpireAt / 1000,
+			firstExpiry: firstExpiry.Value.Floor(), expireAt: start.ExpireAt / 1000,
 		}
 		p.stored = p.state
 		p.hasHolds, p.holdsRevision = reserved.Existed, reserved.Revision
@@ -241,7 +241,7 @@ func (v *view) sumHolds(p *period, now int64) error {
 	if err != nil {
 		return err
 	}
-	results, err := v.read(quipu.Op{Kind: quipu.KindStat, Name: p.names.holds})
+	results, err := v.read(store.Op{Kind: store.KindStat, Name: p.names.holds})
 	if err == nil && results[0].Revision != p.holdsRevision {
 		return v.load(p)
 	}

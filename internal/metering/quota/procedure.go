@@ -5,7 +5,7 @@ import (
 	"errors"
 	"time"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/metering"
 	"github.com/quipudb/quipu/internal/store"
 )
@@ -79,11 +79,11 @@ type txBackend struct {
 }
 
 // Do applies ops as one atomic group. It ignores watches, because no other write can come between a call's operations.
-func (b txBackend) Do(_ context.Context, ops []quipu.Op, _ []store.Group, results []quipu.Result) {
+func (b txBackend) Do(_ context.Context, ops []store.Op, _ []store.Group, results []store.Result) {
 	b.tx.Do(ops, true /* allOrNothing */, results)
 }
 
-func (b txBackend) Read(_ context.Context, ops []quipu.Op, results []quipu.Result) error {
+func (b txBackend) Read(_ context.Context, ops []store.Op, results []store.Result) error {
 	b.tx.Do(ops, false /* allOrNothing */, results)
 	return nil
 }
@@ -95,20 +95,20 @@ func (b txBackend) List(_ context.Context, req store.ListRequest) (store.ListPag
 // transaction is a view inside a call. It collects the writes, so its reads do not see them.
 type transaction struct {
 	view
-	writes []quipu.Op
+	writes []store.Op
 }
 
-func (t *transaction) write(op quipu.Op) {
+func (t *transaction) write(op store.Op) {
 	op.Tenant = t.Tenant
 	t.writes = append(t.writes, op)
 }
 
 func (t *transaction) setField(name, field string, value quipu.Decimal) {
-	t.write(quipu.Op{Kind: quipu.KindSetField, Name: name, Member: field, Value: value})
+	t.write(store.Op{Kind: store.KindSetField, Name: name, Member: field, Value: value})
 }
 
-func expireAt(t time.Time) *quipu.Options {
-	return &quipu.Options{Expiry: quipu.Expiry{Mode: quipu.ExpirySet, Absolute: true, Ms: t.UnixMilli()}}
+func expireAt(t time.Time) *store.Options {
+	return &store.Options{Expiry: store.Expiry{Mode: store.ExpirySet, Absolute: true, Ms: t.UnixMilli()}}
 }
 
 func (t *transaction) consume(quotas []Quota) ([]Status, error) {
@@ -151,19 +151,19 @@ func (t *transaction) markLatest(p *period) {
 	if !p.isLatest {
 		_, nextEnd := p.quota.periodAt(time.Unix(p.end, 0), t.Location)
 		p.keepUntil(nextEnd)
-		t.write(quipu.Op{Kind: quipu.KindSet, Name: p.quota.latestName(), Value: quipu.Int(p.end), Options: p.expiry()})
+		t.write(store.Op{Kind: store.KindSet, Name: p.quota.latestName(), Value: quipu.Int(p.end), Options: p.expiry()})
 	}
 }
 
 // save writes the changes to p. The caller must already have written its new hold, if any.
 func (t *transaction) save(p *period) {
-	var newExpiry *quipu.Options
+	var newExpiry *store.Options
 	if p.expireAt != p.stored.expireAt {
 		newExpiry = p.expiry()
 	}
 	setCounter := func(name string, value, stored quipu.Decimal) {
 		if value != stored || !p.exists || newExpiry != nil {
-			t.write(quipu.Op{Kind: quipu.KindSet, Name: name, Value: value, Options: newExpiry})
+			t.write(store.Op{Kind: store.KindSet, Name: name, Value: value, Options: newExpiry})
 		}
 	}
 	setCounter(p.names.start, quipu.Int(p.start), quipu.Int(p.stored.start))
@@ -178,16 +178,16 @@ func (t *transaction) save(p *period) {
 		t.setField(p.names.holds, firstExpiryField, quipu.Int(p.firstExpiry))
 	}
 	for _, hold := range p.expiredHolds {
-		t.write(quipu.Op{Kind: quipu.KindRemoveField, Name: p.names.holds, Member: hold})
+		t.write(store.Op{Kind: store.KindRemoveField, Name: p.names.holds, Member: hold})
 	}
 	isFirstHold := !p.hasHolds && p.firstExpiry != 0
 	if isFirstHold && p.expireAt != 0 || p.hasHolds && newExpiry != nil {
-		t.write(quipu.Op{Kind: quipu.KindExpire, Name: p.names.holds, Options: p.expiry()})
+		t.write(store.Op{Kind: store.KindExpire, Name: p.names.holds, Options: p.expiry()})
 	}
 }
 
 // expiry returns the options that give a name the expiry of p.
-func (p *period) expiry() *quipu.Options {
+func (p *period) expiry() *store.Options {
 	if p.expireAt == 0 {
 		return nil
 	}

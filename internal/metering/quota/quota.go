@@ -26,8 +26,7 @@ import (
 	"math"
 	"time"
 
-	"github.com/quipudb/quipu"
-	"github.com/quipudb/quipu/client"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/metering"
 	"github.com/quipudb/quipu/internal/naming"
@@ -85,7 +84,7 @@ func (q Quota) is(other Quota) bool { return q.Name == other.Name && q.Step == o
 func (q Quota) latestName() string { return latestPrefix + q.Name + " " + q.Step.String() }
 
 // Status describes one period of a quota. Its times are in the tenant's time zone.
-type Status = client.QuotaStatus
+type Status = quipu.QuotaStatus
 
 // Denial is the error for an amount that exceeds the remainder of a quota. It matches quipu.ErrQuotaExceeded.
 type Denial struct {
@@ -135,7 +134,7 @@ func remainder(total, part quipu.Decimal) quipu.Decimal {
 // Backend executes calls and reads. It is implemented by *pool.Pool and *pool.Router. Its store needs an [Evaluator].
 type Backend interface {
 	// Call commits store.KindCall operations of one tenant in order, and returns their results and replies.
-	Call(ctx context.Context, ops []quipu.Op) ([]quipu.Result, []string)
+	Call(ctx context.Context, ops []store.Op) ([]store.Result, []string)
 	store.Reader
 }
 

@@ -10,7 +10,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/metering"
 	"github.com/quipudb/quipu/internal/pool"
@@ -160,7 +160,7 @@ func (f *fixture) do(req Request) string {
 }
 
 func (f *fixture) consume(key, amount string, quotas ...Quota) string {
-	return f.do(Request{Action: Consume, ID: quipu.RequestID{Key: key}, Quotas: withAmount(amount, quotas)})
+	return f.do(Request{Action: Consume, ID: store.RequestID{Key: key}, Quotas: withAmount(amount, quotas)})
 }
 
 func (f *fixture) reserve(id, amount string, timeout time.Duration, quotas ...Quota) string {
@@ -177,11 +177,11 @@ func (f *fixture) settle(id, amount string, quotas ...Quota) string {
 }
 
 func (f *fixture) setUsage(key, used string, q Quota) string {
-	return f.do(Request{Action: SetUsage, ID: quipu.RequestID{Key: key}, Quotas: []Quota{q.by(used)}})
+	return f.do(Request{Action: SetUsage, ID: store.RequestID{Key: key}, Quotas: []Quota{q.by(used)}})
 }
 
 func (f *fixture) delete(key string, q Quota) string {
-	return f.do(Request{Action: Delete, ID: quipu.RequestID{Key: key}, Quotas: []Quota{q}})
+	return f.do(Request{Action: Delete, ID: store.RequestID{Key: key}, Quotas: []Quota{q}})
 }
 
 func (f *fixture) reservation(id string) string {
@@ -296,7 +296,7 @@ type recordingBackend struct {
 	beforeList func()
 }
 
-func (b *recordingBackend) Call(ctx context.Context, ops []quipu.Op) ([]quipu.Result, []string) {
+func (b *recordingBackend) Call(ctx context.Context, ops []store.Op) ([]store.Result, []string) {
 	results, replies := b.Backend.Call(ctx, ops)
 	b.reply = replies[0]
 	return results, replies
@@ -407,7 +407,7 @@ func TestSetUsage(t *testing.T) {
 func TestSetUsageIfUsed(t *testing.T) {
 	f, q := newFixture(t, "UTC", noon), per(metering.Total, "api", "5000")
 	set := func(used, ifUsed string) string {
-		return f.do(Request{Action: SetUsage, ID: quipu.RequestID{Key: "k"}, Quotas: []Quota{q.by(used)}, IfUsed: new(dec(ifUsed))})
+		return f.do(Request{Action: SetUsage, ID: store.RequestID{Key: "k"}, Quotas: []Quota{q.by(used)}, IfUsed: new(dec(ifUsed))})
 	}
 	f.consume("", "1900", q)
 	f.consume("", "50", q)
@@ -545,7 +545,7 @@ func TestExpiredHolds(t *testing.T) {
 		f.expect(f.check(q), fmt.Sprintf("api 12:00 %d+1/100", i))
 		f.consume("", "1", q)
 	}
-	if fields := f.stored(periodPrefix)[1].Value.Whole; fields != 3 {
+	if fields := f.stored(periodPrefix)[1].Value.Floor(); fields != 3 {
 		t.Errorf("the hash has %d fields, want one hold, its sum and its expiry", fields)
 	}
 }

@@ -7,7 +7,7 @@ import (
 
 	"github.com/cespare/xxhash/v2"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/metering"
 	"github.com/quipudb/quipu/internal/store"
@@ -40,7 +40,7 @@ type Request struct {
 	Quotas []Quota
 	// ID is optional. A retry with the same ID returns the original result, even in a later period. Reserve and Settle
 	// ignore it, because ReservationID identifies their retries.
-	ID            quipu.RequestID
+	ID            store.RequestID
 	ReservationID string
 	// TimeoutMs is how long Reserve holds the amounts.
 	TimeoutMs int64
@@ -134,7 +134,7 @@ func (r *Request) fingerprint() uint64 {
 // Do executes requests in order, and returns a result for each. They share commits, but succeed or fail independently.
 // Each must have passed Validate.
 func (s Service) Do(ctx context.Context, tenant string, requests ...Request) []Result {
-	ops := make([]quipu.Op, len(requests))
+	ops := make([]store.Op, len(requests))
 	for i := range requests {
 		ops[i] = s.newCall(tenant, &requests[i])
 	}
@@ -147,8 +147,8 @@ func (s Service) Do(ctx context.Context, tenant string, requests ...Request) []R
 }
 
 // newCall returns the operation that executes req.
-func (s Service) newCall(tenant string, req *Request) quipu.Op {
-	op := quipu.Op{Kind: store.KindCall, Tenant: tenant, Name: callName, Options: new(quipu.Options)}
+func (s Service) newCall(tenant string, req *Request) store.Op {
+	op := store.Op{Kind: store.KindCall, Tenant: tenant, Name: callName, Options: new(store.Options)}
 	in := input{Request: *req, timeZone: s.Config.TimeZone}
 	call := store.Call{Names: []string{callName, metering.CalendarHash}, Input: in.encode(), Deferrable: true}
 	if req.hasReservation() {
@@ -160,12 +160,12 @@ func (s Service) newCall(tenant string, req *Request) quipu.Op {
 		call.Names = append(call.Names, q.latestName())
 	}
 	store.SetPayload(&op, string(call.Append(make([]byte, 0, 512))))
-	store.SetFingerprint(&op, req.fingerprint())
+	op.Options.Fingerprint = req.fingerprint()
 	return op
 }
 
 // result converts the outcome and the reply of the request's call.
-func (r *Request) result(outcome *quipu.Result, reply string) Result {
+func (r *Request) result(outcome *store.Result, reply string) Result {
 	switch outcome.Code {
 	case quipu.CodeOK, quipu.CodeAborted:
 	case quipu.CodeIDReused:

@@ -8,16 +8,14 @@ import (
 	"strings"
 	"time"
 
-	"github.com/quipudb/quipu"
-	"github.com/quipudb/quipu/client"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/metering"
-	"github.com/quipudb/quipu/internal/naming"
 	"github.com/quipudb/quipu/internal/store"
 )
 
 // Reservation describes a reservation, and the periods in which it was made.
-type Reservation = client.Reservation
+type Reservation = quipu.Reservation
 
 // The fields of a reservation's hash. INDEX is one digit, which numbers the quotas in the order of the request. Only the settled
 // amounts are written later, and only once.
@@ -48,8 +46,8 @@ func (s Service) Reservation(ctx context.Context, tenant, id string) (*Reservati
 }
 
 func validateID(id string) error {
-	if !naming.IsValid(id) {
-		return quipu.Invalid("id", "must be 1 to %d bytes of UTF-8 without control characters", naming.MaxBytes)
+	if !quipu.IsValidName(id) {
+		return quipu.Invalid("id", "must be 1 to %d bytes of UTF-8 without control characters", quipu.MaxNameBytes)
 	}
 	return nil
 }
@@ -62,7 +60,7 @@ func notFound(id string) error {
 // reservation is the stored form of a Reservation.
 type reservation struct {
 	id      string
-	state   client.ReservationState
+	state   quipu.ReservationState
 	expiry  int64           // Unix time
 	periods []*period       // their quotas have the reserved amounts
 	settled []quipu.Decimal // by period; nil until the reservation is settled
@@ -71,25 +69,25 @@ type reservation struct {
 func (r *reservation) settleBy() time.Time { return time.Unix(r.expiry, 0).Add(limit.SettleTime) }
 
 func (r *reservation) setSettled(amounts []quipu.Decimal) {
-	r.state, r.settled = client.ReservationCanceled, amounts
+	r.state, r.settled = quipu.ReservationCanceled, amounts
 	if slices.ContainsFunc(amounts, func(amount quipu.Decimal) bool { return amount.Sign() > 0 }) {
-		r.state = client.ReservationSettled
+		r.state = quipu.ReservationSettled
 	}
 }
 
 // loadReservation reads a reservation and its periods. It returns nil if the reservation does not exist.
 func (v *view) loadReservation(id string) (*reservation, error) {
-	r := &reservation{id: id, state: client.ReservationExpired}
+	r := &reservation{id: id, state: quipu.ReservationExpired}
 	var amounts []quipu.Decimal
 	err := v.scanFields(reservationPrefix+id, "", func(e *store.ListEntry) error {
 		switch parts := strings.SplitN(e.Name, "/", 4); {
 		case strings.HasPrefix(e.Name, amountPrefix):
 			amounts = append(amounts, e.Value)
 		case e.Name == expiryField:
-			r.expiry = e.Value.Whole
+			r.expiry = e.Value.Floor()
 		case len(parts) == 4:
 			step, _ := metering.ParseStep(parts[2])
-			r.periods = append(r.periods, newPeriod(Quota{Name: parts[3], Step: step}, e.Value.Whole))
+			r.periods = append(r.periods, newPeriod(Quota{Name: parts[3], Step: step}, e.Value.Floor()))
 		}
 		return nil
 	})
@@ -101,10 +99,10 @@ func (v *view) loadReservation(id string) (*reservation, error) {
 			"the reservation %q is incomplete, or in the format of an earlier build", id)}
 	}
 	// A scan is not from a single point in time, so read the parts that can change together.
-	ops := []quipu.Op{{Kind: quipu.KindGet, Name: openPrefix + id}}
+	ops := []store.Op{{Kind: store.KindGet, Name: openPrefix + id}}
 	for i, p := range r.periods {
 		p.quota.Amount = amounts[i]
-		ops = append(ops, quipu.Op{Kind: quipu.KindGetField, Name: reservationPrefix + id, Member: settledPrefix + strconv.Itoa(i)})
+		ops = append(ops, store.Op{Kind: store.KindGetField, Name: reservationPrefix + id, Member: settledPrefix + strconv.Itoa(i)})
 	}
 	results, err := v.read(ops...)
 	if err != nil {
@@ -117,15 +115,15 @@ func (v *view) loadReservation(id string) (*reservation, error) {
 	if results[1].MemberExisted {
 		r.setSettled(settled)
 	} else if results[0].Existed {
-		r.state = client.ReservationOpen
+		r.state = quipu.ReservationOpen
 	}
 	return r, v.load(r.periods...)
 }
 
 func (v *view) describe(r *reservation) *Reservation {
-	quotas := make([]client.ReservedQuota, len(r.periods))
+	quotas := make([]quipu.ReservedQuota, len(r.periods))
 	for i, p := range r.periods {
-		quotas[i] = client.ReservedQuota{QuotaStatus: v.status(p), Amount: p.quota.Amount}
+		quotas[i] = quipu.ReservedQuota{QuotaStatus: v.status(p), Amount: p.quota.Amount}
 	}
 	for i, amount := range r.settled {
 		quotas[i].Settled = amount
@@ -156,10 +154,10 @@ func (t *transaction) reserve(req *Request) (*Reservation, error) {
 	}
 	// Rounding up to a second lets reservations share a hold, which bounds the size of a period's hash.
 	expiry := (t.Now.UnixMilli() + req.TimeoutMs + 999) / 1000
-	r := &reservation{id: req.ReservationID, state: client.ReservationOpen, expiry: expiry, periods: periods}
+	r := &reservation{id: req.ReservationID, state: quipu.ReservationOpen, expiry: expiry, periods: periods}
 	name := reservationPrefix + r.id
 	for i, p := range periods {
-		t.write(quipu.Op{Kind: quipu.KindAddField, Name: p.names.holds, Member: holdField(expiry), Value: p.quota.Amount})
+		t.write(store.Op{Kind: store.KindAddField, Name: p.names.holds, Member: holdField(expiry), Value: p.quota.Amount})
 		p.reserved, _ = p.reserved.Add(p.quota.Amount) // the sum is within the limit
 		p.noteHold(expiry)
 		p.keepUntil(time.Unix(p.end, 0).Add(limit.MaxReservationTimeout + limit.SettleTime)) // enough for any reservation
@@ -168,8 +166,8 @@ func (t *transaction) reserve(req *Request) (*Reservation, error) {
 		t.setField(name, amountPrefix+strconv.Itoa(i), p.quota.Amount)
 	}
 	t.setField(name, expiryField, quipu.Int(expiry))
-	t.write(quipu.Op{Kind: quipu.KindExpire, Name: name, Options: expireAt(r.settleBy())})
-	t.write(quipu.Op{Kind: quipu.KindSet, Name: openPrefix + r.id, Value: req.Quotas[0].Amount, Options: expireAt(time.Unix(expiry, 0))})
+	t.write(store.Op{Kind: store.KindExpire, Name: name, Options: expireAt(r.settleBy())})
+	t.write(store.Op{Kind: store.KindSet, Name: openPrefix + r.id, Value: req.Quotas[0].Amount, Options: expireAt(time.Unix(expiry, 0))})
 	return t.describe(r), nil
 }
 
@@ -180,7 +178,7 @@ func (t *transaction) reserveAgain(r *reservation, req *Request) (*Reservation, 
 	case !slices.EqualFunc(r.periods, req.Quotas, sameQuota):
 		return nil, &quipu.Error{Code: quipu.CodeIDReused, Message: fmt.Sprintf(
 			"the reservation %q already exists with other amounts or other quotas; use a new ID", r.id)}
-	case r.state != client.ReservationOpen:
+	case r.state != quipu.ReservationOpen:
 		return t.describe(r), &quipu.Error{Code: quipu.CodeReservationClosed, Message: fmt.Sprintf(
 			"the reservation %q is %s and holds nothing; to reserve again, use a new ID", r.id, r.state)}
 	}
@@ -216,14 +214,14 @@ func (t *transaction) settle(req *Request) (*Reservation, error) {
 			return nil, &quipu.Error{Code: quipu.CodeOverflow, Message: fmt.Sprintf(
 				"amount %v would take the usage of the quota %q to 2^63 or more", amounts[i], p.quota.Name)}
 		}
-		if r.state == client.ReservationOpen {
+		if r.state == quipu.ReservationOpen {
 			if err := t.release(p, r); err != nil {
 				return nil, err
 			}
 		}
 		t.save(p)
 	}
-	t.write(quipu.Op{Kind: quipu.KindDelete, Name: openPrefix + r.id})
+	t.write(store.Op{Kind: store.KindDelete, Name: openPrefix + r.id})
 	r.setSettled(amounts)
 	return t.describe(r), nil
 }
@@ -257,14 +255,14 @@ func (r *reservation) realAmounts(req *Request) ([]quipu.Decimal, error) {
 // release subtracts an open reservation from its hold in p.
 func (t *transaction) release(p *period, r *reservation) error {
 	hold := holdField(r.expiry)
-	results, err := t.read(quipu.Op{Kind: quipu.KindGetField, Name: p.names.holds, Member: hold})
+	results, err := t.read(store.Op{Kind: store.KindGetField, Name: p.names.holds, Member: hold})
 	if err != nil {
 		return err
 	}
 	if rest := remainder(results[0].Value, p.quota.Amount); rest.Sign() > 0 {
 		t.setField(p.names.holds, hold, rest)
 	} else {
-		t.write(quipu.Op{Kind: quipu.KindRemoveField, Name: p.names.holds, Member: hold})
+		t.write(store.Op{Kind: store.KindRemoveField, Name: p.names.holds, Member: hold})
 	}
 	p.reserved = remainder(p.reserved, p.quota.Amount)
 	if p.reserved.Sign() == 0 && p.firstExpiry > t.Now.Unix() { // no hold is left, not even an expired one

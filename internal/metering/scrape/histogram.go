@@ -8,9 +8,8 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/limit"
-	"github.com/quipudb/quipu/internal/naming"
 	"github.com/quipudb/quipu/internal/store"
 )
 
@@ -41,13 +40,13 @@ type histogram struct {
 
 // addToHistogram sets x.part and adds x to its histogram, if x has the name of a bucket, a sum or a count. It
 // modifies labels.
-func (s *Snapshot) addToHistogram(x *sample, metric string, labels []naming.Label) {
+func (s *Snapshot) addToHistogram(x *sample, metric string, labels []quipu.Label) {
 	i := slices.Index(suffixes[:], metric[max(strings.LastIndexByte(metric, '_'), 0):])
 	if i < 0 || metric == suffixes[i] {
 		return
 	}
 	key := histogramKey{strings.TrimSuffix(metric, suffixes[i]), x.series[len(metric):]}
-	le := slices.IndexFunc(labels, func(l naming.Label) bool { return l.Name == boundLabel })
+	le := slices.IndexFunc(labels, func(l quipu.Label) bool { return l.Name == boundLabel })
 	if (le >= 0) != (part(i) == bucketPart) {
 		return
 	}
@@ -58,7 +57,7 @@ func (s *Snapshot) addToHistogram(x *sample, metric string, labels []naming.Labe
 			return
 		}
 		var buf [quipu.MaxNameBytes]byte
-		x.bound, key.labels = bound, string(naming.AppendLabels(buf[:0], slices.Delete(labels, le, le+1)))
+		x.bound, key.labels = bound, string(quipu.AppendLabels(buf[:0], slices.Delete(labels, le, le+1)))
 	}
 	x.part = part(i)
 	h := s.byKey[key]
@@ -94,10 +93,10 @@ func (h *histogram) unlistedBucket(prefix string) string {
 	if slices.ContainsFunc(h.samples, func(x *sample) bool { return math.IsInf(x.bound, 1) }) {
 		return ""
 	}
-	_, labels, _ := naming.ParseSeries(h.name + h.labels)
-	labels = append(labels, naming.Label{Name: boundLabel, Value: "+Inf"})
-	slices.SortFunc(labels, func(a, b naming.Label) int { return strings.Compare(a.Name, b.Name) })
-	name := string(naming.AppendLabels([]byte(h.name+suffixes[bucketPart]), labels))
+	_, labels, _ := quipu.ParseSeries(h.name + h.labels)
+	labels = append(labels, quipu.Label{Name: boundLabel, Value: "+Inf"})
+	slices.SortFunc(labels, func(a, b quipu.Label) int { return strings.Compare(a.Name, b.Name) })
+	name := string(quipu.AppendLabels([]byte(h.name+suffixes[bucketPart]), labels))
 	if len(name) > quipu.MaxNameBytes || !strings.HasPrefix(name, prefix) {
 		return ""
 	}
@@ -121,13 +120,13 @@ func (s *Snapshot) reread(ctx context.Context, r store.Reader, req *Request, sta
 			b.flush(ctx)
 		}
 		for _, x := range h.samples {
-			b.add(ctx, x.series, func(res *quipu.Result) {
-				x.value, x.omitted = res.Value, res.Kind != quipu.KindCounter
+			b.add(ctx, x.series, func(res *store.Result) {
+				x.value, x.omitted = res.Value, res.Kind != store.KindCounter
 			})
 		}
 		if name := h.unlistedBucket(req.Prefix); name != "" {
-			b.add(ctx, name, func(res *quipu.Result) {
-				if res.Kind == quipu.KindCounter {
+			b.add(ctx, name, func(res *store.Result) {
+				if res.Kind == store.KindCounter {
 					h.omit()
 				}
 			})
@@ -141,22 +140,22 @@ func (s *Snapshot) reread(ctx context.Context, r store.Reader, req *Request, sta
 type readBatch struct {
 	reader    store.Reader
 	tenant    string
-	ops       []quipu.Op
-	callbacks []func(*quipu.Result)
+	ops       []store.Op
+	callbacks []func(*store.Result)
 	err       error // the first error
 }
 
-func (b *readBatch) add(ctx context.Context, name string, callback func(*quipu.Result)) {
+func (b *readBatch) add(ctx context.Context, name string, callback func(*store.Result)) {
 	if len(b.ops) == limit.ListPage {
 		b.flush(ctx)
 	}
-	b.ops = append(b.ops, quipu.Op{Kind: quipu.KindStat, Tenant: b.tenant, Name: name})
+	b.ops = append(b.ops, store.Op{Kind: store.KindStat, Tenant: b.tenant, Name: name})
 	b.callbacks = append(b.callbacks, callback)
 }
 
 func (b *readBatch) flush(ctx context.Context) {
 	if b.err == nil && len(b.ops) > 0 {
-		results := make([]quipu.Result, len(b.ops))
+		results := make([]store.Result, len(b.ops))
 		b.err = b.reader.Read(ctx, b.ops, results)
 		for i := 0; i < len(results) && b.err == nil; i++ {
 			if b.err = results[i].Err(); b.err == nil {

@@ -6,7 +6,8 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
+	"github.com/quipudb/quipu/internal/store"
 )
 
 // observation returns the adds that record a value in the histogram h of a route. The label route sorts after le,
@@ -87,7 +88,7 @@ func TestDeletedDuringScrape(t *testing.T) {
 		if reads++; reads == 2 {
 			f.add(observation("a", 1)...)
 		} else if reads == 3 {
-			f.do(quipu.Op{Kind: quipu.KindDropTenant})
+			f.do(store.Op{Kind: store.KindDropTenant})
 		}
 		return nil
 	}

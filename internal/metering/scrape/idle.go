@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/metering"
 	"github.com/quipudb/quipu/internal/naming"
 	"github.com/quipudb/quipu/internal/store"
@@ -53,7 +53,7 @@ func readMarkers(ctx context.Context, r store.Reader, req *Request, now int64) (
 		if e.Name == state.marker {
 			state.marker = ""
 		}
-		if created := e.ExpireAt - e.Value.Whole; e.ExpireAt != 0 && now-created >= req.MaxIdle.Milliseconds() {
+		if created := e.ExpireAt - e.Value.Floor(); e.ExpireAt != 0 && now-created >= req.MaxIdle.Milliseconds() {
 			state.before = max(state.before, e.Revision)
 		}
 		return nil
@@ -70,9 +70,9 @@ func (s *idleState) writeMarker(ctx context.Context, req *Request, listedName st
 	ctx, cancel := context.WithTimeout(ctx, markerTimeout)
 	defer cancel()
 	ttl := s.ttl.Milliseconds()
-	op := quipu.Op{Kind: quipu.KindSet, Tenant: req.Tenant, Name: s.marker, Value: quipu.Int(ttl), Options: &quipu.Options{
-		If: quipu.Precondition{Kind: quipu.IfAbsent}, Expiry: quipu.Expiry{Mode: quipu.ExpirySet, Ms: ttl},
+	op := store.Op{Kind: store.KindSet, Tenant: req.Tenant, Name: s.marker, Value: quipu.Int(ttl), Options: &store.Options{
+		If: store.Precondition{Kind: store.IfAbsent}, Expiry: store.Expiry{Mode: store.ExpirySet, Ms: ttl},
 	}}
-	exists := store.Watch{Tenant: req.Tenant, Name: listedName, If: quipu.Precondition{Kind: quipu.IfExists}}
-	_, _ = metering.Commit(ctx, req.Markers, []quipu.Op{op}, exists)
+	exists := store.Watch{Tenant: req.Tenant, Name: listedName, If: store.Precondition{Kind: store.IfExists}}
+	_, _ = metering.Commit(ctx, req.Markers, []store.Op{op}, exists)
 }

@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/metering"
 	"github.com/quipudb/quipu/internal/store"
 	"github.com/quipudb/quipu/internal/testutil/memstore"
@@ -85,14 +85,14 @@ func TestIdleTimes(t *testing.T) {
 // dropBeforeWrite deletes the tenant before each write.
 type dropBeforeWrite struct{ *fixture }
 
-func (d dropBeforeWrite) Do(ctx context.Context, ops []quipu.Op, groups []store.Group, results []quipu.Result) {
-	d.do(quipu.Op{Kind: quipu.KindDropTenant})
+func (d dropBeforeWrite) Do(ctx context.Context, ops []store.Op, groups []store.Group, results []store.Result) {
+	d.do(store.Op{Kind: store.KindDropTenant})
 	d.fixture.Do(ctx, ops, groups, results)
 }
 
 func TestMarkersNeverCreateTenants(t *testing.T) {
 	f := newFixture(t)
-	f.Do(t.Context(), []quipu.Op{{Kind: quipu.KindAdd, Tenant: quipu.NodeTenant, Name: "n1/starts"}}, nil, make([]quipu.Result, 1))
+	f.Do(t.Context(), []store.Op{{Kind: store.KindAdd, Tenant: quipu.NodeTenant, Name: "n1/starts"}}, nil, make([]store.Result, 1))
 	f.expect(Request{Tenant: quipu.NodeTenant, MaxIdle: time.Hour}, "# TYPE quipu_counter untyped", `quipu_counter{name="n1/starts"} 0`)
 	f.expect(Request{Tenant: "empty", MaxIdle: time.Hour})
 

@@ -11,7 +11,7 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/metering"
 	"github.com/quipudb/quipu/internal/store"
 )
@@ -74,7 +74,7 @@ func Read(ctx context.Context, r store.Reader, req Request) (*Snapshot, error) {
 		return nil, err
 	}
 	// A read of an absent name returns the log time, and the number of the last operation as its revision.
-	start, err := metering.ReadOne(ctx, r, quipu.Op{Kind: quipu.KindStat, Tenant: req.Tenant, Name: MarkerPrefix})
+	start, err := metering.ReadOne(ctx, r, store.Op{Kind: store.KindStat, Tenant: req.Tenant, Name: MarkerPrefix})
 	if err != nil {
 		return nil, err
 	}
@@ -153,7 +153,7 @@ type timeoutReader struct {
 	timeout time.Duration
 }
 
-func (r timeoutReader) Read(ctx context.Context, ops []quipu.Op, results []quipu.Result) error {
+func (r timeoutReader) Read(ctx context.Context, ops []store.Op, results []store.Result) error {
 	ctx, cancel := context.WithTimeout(ctx, r.timeout)
 	defer cancel()
 	return r.Reader.Read(ctx, ops, results)

@@ -10,7 +10,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/pool"
 	"github.com/quipudb/quipu/internal/store"
 	"github.com/quipudb/quipu/internal/testutil/memstore"
@@ -40,7 +40,7 @@ func newFixture(t testing.TB) *fixture {
 	return f
 }
 
-func (f *fixture) Read(ctx context.Context, ops []quipu.Op, results []quipu.Result) error {
+func (f *fixture) Read(ctx context.Context, ops []store.Op, results []store.Result) error {
 	if err := f.beforeRead(); err != nil {
 		return err
 	}
@@ -58,12 +58,12 @@ func (f *fixture) List(ctx context.Context, req store.ListRequest) (store.ListPa
 func (f *fixture) advance(d time.Duration) { f.elapsed.Add(int64(d)) }
 
 // do applies ops atomically to the tenant t.
-func (f *fixture) do(ops ...quipu.Op) {
+func (f *fixture) do(ops ...store.Op) {
 	f.t.Helper()
 	for i := range ops {
 		ops[i].Tenant = "t"
 	}
-	results := make([]quipu.Result, len(ops))
+	results := make([]store.Result, len(ops))
 	f.Do(context.Background(), ops, []store.Group{{Count: len(ops), AllOrNothing: true}}, results)
 	for i := range results {
 		if err := results[i].Err(); err != nil {
@@ -75,12 +75,12 @@ func (f *fixture) do(ops ...quipu.Op) {
 // add applies lines of the form "name delta", or "name set" to create a set with one item.
 func (f *fixture) add(lines ...string) {
 	f.t.Helper()
-	var ops []quipu.Op
+	var ops []store.Op
 	for _, line := range lines {
 		i := strings.LastIndexByte(line, ' ')
-		op := quipu.Op{Kind: quipu.KindAddItem, Name: line[:i], Member: "x"}
+		op := store.Op{Kind: store.KindAddItem, Name: line[:i], Member: "x"}
 		if delta, err := quipu.ParseDecimal(line[i+1:]); err == nil {
-			op.Kind, op.Member = quipu.KindAdd, ""
+			op.Kind, op.Member = store.KindAdd, ""
 			op.Value = delta
 		}
 		ops = append(ops, op)

@@ -9,8 +9,7 @@ import (
 
 	"github.com/prometheus/common/model"
 
-	"github.com/quipudb/quipu"
-	"github.com/quipudb/quipu/internal/naming"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/store"
 )
 
@@ -56,16 +55,16 @@ func isExposable(metric string) bool {
 
 // add adds a listed name, unless it is a hash or its revision is below idleBefore. It always adds the parts of a histogram.
 func (s *Snapshot) add(e *store.ListEntry, idleBefore uint64) {
-	if e.Kind == quipu.KindHash {
+	if e.Kind == store.KindHash {
 		return
 	}
-	x := &sample{series: e.Name, value: e.Value, revision: e.Revision, isSet: e.Kind == quipu.KindItems}
-	metric, labels, ok := naming.ParseSeries(e.Name)
+	x := &sample{series: e.Name, value: e.Value, revision: e.Revision, isSet: e.Kind == store.KindItems}
+	metric, labels, ok := quipu.ParseSeries(e.Name)
 	if !ok || !isExposable(metric) {
 		if metric = counterMetric; x.isSet {
 			metric = setMetric
 		}
-		x.series = string(naming.AppendLabels([]byte(metric), []naming.Label{{Name: "name", Value: e.Name}}))
+		x.series = string(quipu.AppendLabels([]byte(metric), []quipu.Label{{Name: "name", Value: e.Name}}))
 	} else if !x.isSet {
 		s.addToHistogram(x, metric, labels)
 	}

@@ -5,7 +5,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
+	"github.com/quipudb/quipu/internal/store"
 	"github.com/quipudb/quipu/internal/testutil/memstore"
 )
 
@@ -44,7 +45,7 @@ func TestCacheNeverRejects(t *testing.T) {
 	f.acceptAll(add("1", "c", "1", nil))
 	f.advance(time.Second)
 	f.acceptAll(add("was too new", "c", "1", at("2026-03-10T14:00:01Z")))
-	f.apply(quipu.Op{Kind: quipu.KindDropTenant, Tenant: tenant})
+	f.apply(store.Op{Kind: store.KindDropTenant, Tenant: tenant})
 	f.acceptAll(add("was closed", "c", "1", at("2026-03-10T11:00:00Z")))
 }
 
@@ -67,7 +68,7 @@ func TestCachedDeadlineOfDeletedTenant(t *testing.T) {
 	f := newFixture(t, "UTC", noon)
 	event := add("a", "c", "1", at(noon))
 	f.acceptAll(event)
-	f.apply(quipu.Op{Kind: quipu.KindDropTenant, Tenant: tenant})
+	f.apply(store.Op{Kind: store.KindDropTenant, Tenant: tenant})
 	f.acceptAll(add("first", "other", "1", nil))
 	f.acceptAll(event)
 	f.advance(60 * day)

@@ -4,8 +4,8 @@ import (
 	"context"
 	"strings"
 
-	"github.com/quipudb/quipu"
 	"github.com/quipudb/quipu/internal/metering"
+	"github.com/quipudb/quipu/internal/store"
 )
 
 // This file chooses between daily and hourly rollups for a report of all subjects. Both give the same sums.
@@ -38,7 +38,7 @@ func (b *builder) chooseSpans(ctx context.Context) error {
 // cheapestCover returns either s, or one span of hours for each of its days.
 func (b *builder) cheapestCover(ctx context.Context, s span) ([]span, error) {
 	unchanged := []span{s}
-	if s.step != metering.Day || b.query.kind != quipu.KindCounter || b.history.hoursExpired(s.start) {
+	if s.step != metering.Day || b.query.kind != store.KindCounter || b.history.hoursExpired(s.start) {
 		return unchanged, nil
 	}
 	hourly := b.history.cover(s.start, s.end, []metering.Step{metering.Hour})

@@ -5,7 +5,7 @@ import (
 	"errors"
 	"fmt"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/metering"
 	"github.com/quipudb/quipu/internal/store"
 )
@@ -43,7 +43,7 @@ func Close(ctx context.Context, b metering.Backend, cfg *metering.Config, tenant
 			return errOutdated
 		}
 		c.ClosedBefore = t
-		_, err := commitWithCalendar(ctx, b, c, []quipu.Op{c.CloseOp(t)})
+		_, err := commitWithCalendar(ctx, b, c, []store.Op{c.CloseOp(t)})
 		return err
 	})
 	return c, err
@@ -52,8 +52,8 @@ func Close(ctx context.Context, b metering.Backend, cfg *metering.Config, tenant
 // commitWithCalendar applies ops, which have no preconditions, as an atomic group. It returns errOutdated if c has
 // changed, or if one of the other watches fails.
 func commitWithCalendar(
-	ctx context.Context, b metering.Backend, c *metering.Calendar, ops []quipu.Op, watches ...store.Watch,
-) ([]quipu.Result, error) {
+	ctx context.Context, b metering.Backend, c *metering.Calendar, ops []store.Op, watches ...store.Watch,
+) ([]store.Result, error) {
 	results, err := metering.Commit(ctx, b, ops, append(watches, c.Watch())...)
 	if errors.Is(err, quipu.ErrPrecondition) {
 		return nil, errOutdated

@@ -8,12 +8,12 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/quipudb/quipu/client"
+	"github.com/quipudb/quipu/clients/go/quipu"
 )
 
 // Columns returns the headings of the columns that a report has in addition to its periods and values. by lists what it
 // is grouped by. A heading is "subject" or a label name, which has a prefix if another column has the same name.
-func Columns(report *client.Usage, by []string) (columns []string) {
+func Columns(report *quipu.Usage, by []string) (columns []string) {
 	for _, entry := range by {
 		names := []string{strings.TrimPrefix(entry, labelPrefix)}
 		if entry == byAllLabels {
@@ -36,7 +36,7 @@ func Columns(report *client.Usage, by []string) (columns []string) {
 }
 
 // Cell returns a row's text in one of the Columns.
-func Cell(row *client.UsageRow, column string) string {
+func Cell(row *quipu.UsageRow, column string) string {
 	if column == bySubject {
 		return row.Subject
 	}
@@ -44,7 +44,7 @@ func Cell(row *client.UsageRow, column string) string {
 }
 
 // WriteCSV writes a report as CSV (RFC 4180, with Unix line endings). The columns are start, end, the Columns, and value.
-func WriteCSV(w io.Writer, report *client.Usage, by []string) error {
+func WriteCSV(w io.Writer, report *quipu.Usage, by []string) error {
 	out, columns := csv.NewWriter(w), Columns(report, by)
 	record := slices.Concat([]string{"start", "end"}, columns, []string{"value"})
 	out.Write(record) // the first error is also returned by Error

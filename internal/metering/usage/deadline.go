@@ -5,8 +5,9 @@ import (
 	"slices"
 	"time"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/limit"
+	"github.com/quipudb/quipu/internal/store"
 )
 
 // metricDay identifies the events that share a deadline.
@@ -27,7 +28,7 @@ func (d metricDay) keepUntil() int64 { return d.end().Add(limit.MaxEventAge + da
 // deadline is the state of a deadline's counter, in Unix milliseconds. It is zero if the counter is absent.
 type deadline struct{ value, expireAt int64 }
 
-func deadlineOf(r *quipu.Result) deadline { return deadline{r.Value.Whole, r.ExpireAt} }
+func deadlineOf(r *store.Result) deadline { return deadline{r.Value.Floor(), r.ExpireAt} }
 
 func (d deadline) hasPassed(now time.Time) bool { return d.value <= now.UnixMilli() }
 
@@ -37,9 +38,9 @@ const unusedDeadlineTTL = time.Hour
 
 // createDeadlines stores each of r.deadlines that is absent.
 func (r *request) createDeadlines(ctx context.Context) error {
-	options := &quipu.Options{
-		If:     quipu.Precondition{Kind: quipu.IfAbsent},
-		Expiry: quipu.Expiry{Mode: quipu.ExpirySet, Ms: unusedDeadlineTTL.Milliseconds()},
+	options := &store.Options{
+		If:     store.Precondition{Kind: store.IfAbsent},
+		Expiry: store.Expiry{Mode: store.ExpirySet, Ms: unusedDeadlineTTL.Milliseconds()},
 	}
 	var missing []metricDay
 	for key, d := range r.deadlines {
@@ -49,10 +50,10 @@ func (r *request) createDeadlines(ctx context.Context) error {
 	}
 	const maxOpBytes = 2 * quipu.MaxNameBytes
 	for keys := range slices.Chunk(missing, limit.BatchBytes/maxOpBytes) {
-		ops, results := make([]quipu.Op, len(keys)), make([]quipu.Result, len(keys))
+		ops, results := make([]store.Op, len(keys)), make([]store.Result, len(keys))
 		for i, key := range keys {
 			value := quipu.Int(key.end().Add(r.cfg.MaxEventAge()).UnixMilli())
-			ops[i] = quipu.Op{Kind: quipu.KindSet, Tenant: r.tenant, Name: key.deadlineName(), Value: value, Options: options}
+			ops[i] = store.Op{Kind: store.KindSet, Tenant: r.tenant, Name: key.deadlineName(), Value: value, Options: options}
 		}
 		r.backend.Do(ctx, ops, nil, results)
 		for i, key := range keys {

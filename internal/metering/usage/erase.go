@@ -10,7 +10,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/metering"
 	"github.com/quipudb/quipu/internal/naming"
@@ -51,14 +51,14 @@ func readErasures(ctx context.Context, r store.Reader, c *metering.Calendar, sub
 		return erasures, nil
 	}
 	subjects = slices.Compact(slices.Sorted(slices.Values(subjects)))
-	reads := make([]quipu.Op, len(subjects))
+	reads := make([]store.Op, len(subjects))
 	for i, subject := range subjects {
-		reads[i] = quipu.Op{Kind: quipu.KindGet, Tenant: c.Tenant, Name: tombstoneName(subject)}
+		reads[i] = store.Op{Kind: store.KindGet, Tenant: c.Tenant, Name: tombstoneName(subject)}
 	}
 	results, err := metering.ReadAll(ctx, r, reads...)
 	for i, tombstone := range results {
 		if tombstone.Existed {
-			erasures[subjects[i]] = erasure{tombstone.Value.Whole, tombstone.Revision}
+			erasures[subjects[i]] = erasure{tombstone.Value.Floor(), tombstone.Revision}
 		}
 	}
 	return erasures, err
@@ -102,7 +102,7 @@ func (e *eraser) begin(ctx context.Context, cfg *metering.Config) error {
 		e.revision = earlier.revision
 		return err
 	}
-	ops := []quipu.Op{e.setTombstone(inProgress, quipu.Expiry{Mode: quipu.ExpiryRemove}), c.ErasureOp()}
+	ops := []store.Op{e.setTombstone(inProgress, store.Expiry{Mode: store.ExpiryRemove}), c.ErasureOp()}
 	results, err := commitWithCalendar(ctx, e.backend, c, ops)
 	if err == nil {
 		e.revision = results[0].Revision
@@ -120,7 +120,7 @@ func (e *eraser) run(ctx context.Context) error {
 		req.After = naming.HiddenPrefix + position.Name
 		return nil
 	})
-	var ops []quipu.Op
+	var ops []store.Op
 	for reads := 1; err == nil; reads++ {
 		var page store.ListPage
 		if page, err = e.backend.List(ctx, req); err != nil {
@@ -128,12 +128,12 @@ func (e *eraser) run(ctx context.Context) error {
 		}
 		if ops, req.After = e.appendDeletes(ops, &page); !page.More {
 			// The tombstone must outlast every event that it can reject.
-			end := e.setTombstone(page.Now, quipu.Expiry{Mode: quipu.ExpirySet, Ms: (limit.MaxEventAge + day).Milliseconds()})
-			return e.commit(ctx, append(ops, e.op(quipu.KindDelete, progress), end))
+			end := e.setTombstone(page.Now, store.Expiry{Mode: store.ExpirySet, Ms: (limit.MaxEventAge + day).Milliseconds()})
+			return e.commit(ctx, append(ops, e.op(store.KindDelete, progress), end))
 		}
 		if len(ops) >= deletesPerCommit || reads%readsPerCommit == 0 {
 			// A position that is cut to fit in an item is earlier, and therefore safe.
-			position, save := strings.TrimPrefix(req.After, naming.HiddenPrefix), e.op(quipu.KindAddItem, progress)
+			position, save := strings.TrimPrefix(req.After, naming.HiddenPrefix), e.op(store.KindAddItem, progress)
 			save.Member = strings.ToValidUTF8(position[:min(len(position), quipu.MaxNameBytes)], "")
 			err, ops = e.commit(ctx, append(ops, save)), nil
 		}
@@ -143,7 +143,7 @@ func (e *eraser) run(ctx context.Context) error {
 
 // appendDeletes appends an operation for each of the subject's rollups in page. next is the name after which its next
 // rollup can be.
-func (e *eraser) appendDeletes(ops []quipu.Op, page *store.ListPage) (_ []quipu.Op, next string) {
+func (e *eraser) appendDeletes(ops []store.Op, page *store.ListPage) (_ []store.Op, next string) {
 	next = page.After
 	for _, entry := range page.Entries {
 		rollup, ok := metering.ParseRollup(entry.Name)
@@ -151,7 +151,7 @@ func (e *eraser) appendDeletes(ops []quipu.Op, page *store.ListPage) (_ []quipu.
 			continue
 		}
 		if rollup.Subject == e.subject {
-			ops = append(ops, e.op(quipu.KindDelete, entry.Name))
+			ops = append(ops, e.op(store.KindDelete, entry.Name))
 		} else if rollup.Subject > e.subject {
 			rollup.Parent = rollup.Parent.Add(time.Second)
 		}
@@ -161,18 +161,18 @@ func (e *eraser) appendDeletes(ops []quipu.Op, page *store.ListPage) (_ []quipu.
 	return ops, next
 }
 
-func (e *eraser) commit(ctx context.Context, ops []quipu.Op) error {
-	unchanged := store.Watch{Tenant: e.tenant, Name: e.tombstone, If: quipu.Precondition{Kind: quipu.IfRevision, Revision: e.revision}}
+func (e *eraser) commit(ctx context.Context, ops []store.Op) error {
+	unchanged := store.Watch{Tenant: e.tenant, Name: e.tombstone, If: store.Precondition{Kind: store.IfRevision, Revision: e.revision}}
 	_, err := metering.Commit(ctx, e.backend, ops, unchanged)
 	return err
 }
 
-func (e *eraser) op(kind quipu.Kind, name string) quipu.Op {
-	return quipu.Op{Kind: kind, Tenant: e.tenant, Name: name}
+func (e *eraser) op(kind store.Kind, name string) store.Op {
+	return store.Op{Kind: kind, Tenant: e.tenant, Name: name}
 }
 
-func (e *eraser) setTombstone(end int64, expiry quipu.Expiry) quipu.Op {
-	op := e.op(quipu.KindSet, e.tombstone)
-	op.Value, op.Options = quipu.Int(end), &quipu.Options{Expiry: expiry}
+func (e *eraser) setTombstone(end int64, expiry store.Expiry) store.Op {
+	op := e.op(store.KindSet, e.tombstone)
+	op.Value, op.Options = quipu.Int(end), &store.Options{Expiry: expiry}
 	return op
 }

@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/metering"
 	"github.com/quipudb/quipu/internal/store"
 	"github.com/quipudb/quipu/internal/testutil/memstore"
@@ -123,11 +123,11 @@ func TestEraseContinues(t *testing.T) {
 	f.acceptAll(add("x", "c", "1", nil).of("gone"))
 	// Another metric has many days, each of which takes two listings.
 	for d := range 70 {
-		rollup := metering.Rollup{Metric: "b", Kind: quipu.KindCounter, Step: metering.Hour, Parent: f.now().AddDate(0, 0, -d)}
-		var ops []quipu.Op
+		rollup := metering.Rollup{Metric: "b", Kind: store.KindCounter, Step: metering.Hour, Parent: f.now().AddDate(0, 0, -d)}
+		var ops []store.Op
 		for i := range 201 {
 			rollup.Subject = []string{"a", "z"}[i%2] + fmt.Sprint(i)
-			ops = append(ops, quipu.Op{Kind: quipu.KindAdd, Tenant: tenant, Name: rollup.Name()})
+			ops = append(ops, store.Op{Kind: store.KindAdd, Tenant: tenant, Name: rollup.Name()})
 		}
 		if _, err := metering.Commit(t.Context(), f, ops); err != nil {
 			t.Fatal(err)

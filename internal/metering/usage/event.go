@@ -31,7 +31,7 @@ import (
 
 	"github.com/cespare/xxhash/v2"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/metering"
 	"github.com/quipudb/quipu/internal/naming"
@@ -62,7 +62,7 @@ type Event struct {
 
 // ValidateSubject returns an error with the code quipu.CodeInvalid unless s can be the subject of an event.
 func ValidateSubject(s string) error {
-	if len(s) > limit.SubjectBytes || !naming.IsValid(s) {
+	if len(s) > limit.SubjectBytes || !quipu.IsValidName(s) {
 		return quipu.Invalid("subject", "must be 1 to %d bytes of UTF-8 without control characters", limit.SubjectBytes)
 	}
 	return nil
@@ -102,8 +102,8 @@ func (e *Event) checksum() int64 {
 	for _, text := range [...]string{e.Series, e.Subject, e.Item} {
 		b = append(append(b, text...), 0)
 	}
-	b = binary.BigEndian.AppendUint64(b, uint64(e.Value.Whole))
-	b = binary.BigEndian.AppendUint64(b, e.Value.Fraction)
+	b = binary.BigEndian.AppendUint64(b, uint64(e.Value.Floor()))
+	b = binary.BigEndian.AppendUint64(b, e.Value.Fraction())
 	if e.Time != nil {
 		b = binary.BigEndian.AppendUint64(b, uint64(e.Time.Unix()))
 		b = binary.BigEndian.AppendUint32(b, uint32(e.Time.Nanosecond()))

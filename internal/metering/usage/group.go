@@ -4,7 +4,7 @@ import (
 	"math"
 	"time"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/metering"
 	"github.com/quipudb/quipu/internal/store"
@@ -22,7 +22,7 @@ type group struct {
 	records   []int
 	idHashes  []string // see idList.names
 	deadlines map[metricDay]deadline
-	ops       []quipu.Op
+	ops       []store.Op
 	watches   []store.Watch
 	bytes     int
 }
@@ -31,7 +31,7 @@ type group struct {
 // at that time, and then requires the counter to exist.
 const guardOps = 2
 
-var ifFieldAbsent = &quipu.Options{If: quipu.Precondition{Kind: quipu.IfItemAbsent}}
+var ifFieldAbsent = &store.Options{If: store.Precondition{Kind: store.IfItemAbsent}}
 
 // newGroup returns a group for the first events. It ends after limit.BatchBytes, so that it fits in every store and
 // does not delay other tenants.
@@ -40,7 +40,7 @@ func (r *request) newGroup(events []int) *group {
 	const eventsPerGroup, countersPerEvent, sharedOps = 400, 3, 4
 	expected := min(len(events), eventsPerGroup)
 	g := &group{idHashes: r.ids.names(), deadlines: make(map[metricDay]deadline)}
-	g.ops = make([]quipu.Op, guardOps, expected*(len(g.idHashes)+countersPerEvent)+2*sharedOps)
+	g.ops = make([]store.Op, guardOps, expected*(len(g.idHashes)+countersPerEvent)+2*sharedOps)
 	tally := metering.NewTally(r.calendar, r.cfg)
 	tally.Reserve(expected*countersPerEvent + sharedOps)
 	positions := make(map[string]int, expected) // by field
@@ -73,7 +73,7 @@ func (r *request) newGroup(events []int) *group {
 	return g
 }
 
-func (g *group) add(op quipu.Op) {
+func (g *group) add(op store.Op) {
 	g.ops = append(g.ops, op)
 	g.bytes += store.MaxEncodedOpSize(&op)
 }
@@ -85,12 +85,12 @@ func (g *group) watch(w store.Watch) {
 
 // addRecord makes g create a record, which must be absent from all ID hashes.
 func (r *request) addRecord(g *group, field string, content int64) {
-	g.add(quipu.Op{
-		Kind: quipu.KindSetField, Tenant: r.tenant, Name: g.idHashes[0], Member: field, Value: quipu.Int(content),
+	g.add(store.Op{
+		Kind: store.KindSetField, Tenant: r.tenant, Name: g.idHashes[0], Member: field, Value: quipu.Int(content),
 		Options: ifFieldAbsent,
 	})
 	for _, older := range g.idHashes[1:] {
-		g.add(quipu.Op{Kind: quipu.KindGetField, Tenant: r.tenant, Name: older, Member: field, Options: ifFieldAbsent})
+		g.add(store.Op{Kind: store.KindGetField, Tenant: r.tenant, Name: older, Member: field, Options: ifFieldAbsent})
 	}
 }
 
@@ -115,9 +115,9 @@ func (r *request) setGuard(g *group) {
 	for _, d := range g.deadlines {
 		until = min(until, d.value, d.expireAt)
 	}
-	g.ops[0] = r.guardOp(quipu.IfAlways, until)
+	g.ops[0] = r.guardOp(store.IfAlways, until)
 	// Without the later expiry, each short pause in a tenant's events would cost a commit that removes the counter.
-	g.ops[1] = r.guardOp(quipu.IfExists, until+day.Milliseconds())
+	g.ops[1] = r.guardOp(store.IfExists, until+day.Milliseconds())
 	g.bytes += guardOps * store.MaxEncodedOpSize(&g.ops[0])
 }
 
@@ -130,20 +130,20 @@ func (r *request) addExpiry(g *group) {
 		retained = max(retained, d.value)
 	}
 	expiry := expireAt(retained + recordMargin.Milliseconds())
-	for _, expiry.Cond = range []quipu.ExpiryCond{quipu.ExpiryIfNone, quipu.ExpiryIfLater} {
+	for _, expiry.Cond = range []store.ExpiryCond{store.ExpiryIfNone, store.ExpiryIfLater} {
 		g.add(r.expireOp(g.idHashes[0], expiry))
 	}
 }
 
-func (r *request) guardOp(condition quipu.PreconditionKind, expiryMs int64) quipu.Op {
-	options := &quipu.Options{If: quipu.Precondition{Kind: condition}, Expiry: expireAt(expiryMs)}
-	return quipu.Op{Kind: quipu.KindSet, Tenant: r.tenant, Name: guardName, Options: options}
+func (r *request) guardOp(condition store.PreconditionKind, expiryMs int64) store.Op {
+	options := &store.Options{If: store.Precondition{Kind: condition}, Expiry: expireAt(expiryMs)}
+	return store.Op{Kind: store.KindSet, Tenant: r.tenant, Name: guardName, Options: options}
 }
 
-func (r *request) expireOp(name string, expiry quipu.Expiry) quipu.Op {
-	return quipu.Op{Kind: quipu.KindExpire, Tenant: r.tenant, Name: name, Options: &quipu.Options{Expiry: expiry}}
+func (r *request) expireOp(name string, expiry store.Expiry) store.Op {
+	return store.Op{Kind: store.KindExpire, Tenant: r.tenant, Name: name, Options: &store.Options{Expiry: expiry}}
 }
 
-func expireAt(ms int64) quipu.Expiry {
-	return quipu.Expiry{Mode: quipu.ExpirySet, Absolute: true, Ms: ms}
+func expireAt(ms int64) store.Expiry {
+	return store.Expiry{Mode: store.ExpirySet, Absolute: true, Ms: ms}
 }

@@ -6,7 +6,6 @@ import (
 	"strconv"
 	"time"
 
-	"github.com/quipudb/quipu"
 	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/metering"
 	"github.com/quipudb/quipu/internal/store"
@@ -44,15 +43,15 @@ func idHashName(n int) string { return idHashPrefix + strconv.Itoa(n) }
 
 // idListReads returns the operations whose results parseIDList needs. They must be executed after the read of the calendar,
 // so that its watch covers them.
-func idListReads(c *metering.Calendar) []quipu.Op {
-	return []quipu.Op{c.GetOp(listedField), c.GetOp(newestField), c.GetOp(openedField)}
+func idListReads(c *metering.Calendar) []store.Op {
+	return []store.Op{c.GetOp(listedField), c.GetOp(newestField), c.GetOp(openedField)}
 }
 
-func parseIDList(results []quipu.Result) idList {
+func parseIDList(results []store.Result) idList {
 	return idList{
-		listed: uint64(results[0].Value.Whole),
-		newest: int(results[1].Value.Whole),
-		opened: time.UnixMilli(results[2].Value.Whole),
+		listed: uint64(results[0].Value.Floor()),
+		newest: int(results[1].Value.Floor()),
+		opened: time.UnixMilli(results[2].Value.Floor()),
 	}
 }
 
@@ -76,9 +75,9 @@ func (l idList) needsRotation(now time.Time, maxAge time.Duration) bool {
 // rotate drops the expired hashes from the stored list, and opens a new one unless the list is full. Afterwards c and l
 // are outdated.
 func (l idList) rotate(ctx context.Context, b metering.Backend, c *metering.Calendar) error {
-	reads := make([]quipu.Op, maxIDHashes)
+	reads := make([]store.Op, maxIDHashes)
 	for n := range reads {
-		reads[n] = quipu.Op{Kind: quipu.KindStat, Tenant: c.Tenant, Name: idHashName(n)}
+		reads[n] = store.Op{Kind: store.KindStat, Tenant: c.Tenant, Name: idHashName(n)}
 	}
 	hashes, err := metering.ReadAll(ctx, b, reads...)
 	if err != nil {
@@ -96,7 +95,7 @@ func (l idList) rotate(ctx context.Context, b metering.Backend, c *metering.Cale
 		l.newest = free
 		l.listed |= 1 << free
 	}
-	ops := []quipu.Op{
+	ops := []store.Op{
 		c.SetOp(listedField, int64(l.listed)),
 		c.SetOp(newestField, int64(l.newest)),
 		c.SetOp(openedField, c.Now.UnixMilli()),
@@ -106,5 +105,5 @@ func (l idList) rotate(ctx context.Context, b metering.Backend, c *metering.Cale
 }
 
 func watchAbsent(tenant, name string) store.Watch {
-	return store.Watch{Tenant: tenant, Name: name, If: quipu.Precondition{Kind: quipu.IfAbsent}}
+	return store.Watch{Tenant: tenant, Name: name, If: store.Precondition{Kind: store.IfAbsent}}
 }

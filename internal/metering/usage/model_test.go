@@ -12,8 +12,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/quipudb/quipu"
-	"github.com/quipudb/quipu/client"
+	"github.com/quipudb/quipu/clients/go/quipu"
 )
 
 // rawEvent is an event in the form that the model computes with.
@@ -174,19 +173,19 @@ func checkReport(f *fixture, rng *rand.Rand, events []rawEvent, q rawQuery) {
 		if repeated || row.Start.Before(report.From) || row.End.After(report.To) || q.key(row.End.Add(-1), row.Subject, row.Labels) != key {
 			f.t.Fatalf("%s: the row %+v is repeated, or has wrong bounds", q.encode(), row)
 		}
-		got[key] = row.Value.Whole
+		got[key] = row.Value.Floor()
 	}
 	if want := q.compute(events); !maps.Equal(got, want) {
 		f.t.Fatalf("%s: got\n%v\nwant\n%v", q.encode(), got, want)
 	}
 
-	expectSame := func(extra string, want []client.UsageRow) {
+	expectSame := func(extra string, want []quipu.UsageRow) {
 		if got, err := f.allPages(q.encode() + extra); err != nil || fmt.Sprint(got.Rows) != fmt.Sprint(want) {
 			f.t.Fatalf("%s%s: got\n%v, %v\nwant\n%v", q.encode(), extra, got, err, want)
 		}
 	}
 	expectSame(fmt.Sprint("&limit=", 1+rng.IntN(1+len(report.Rows))), report.Rows)
 	top := 1 + rng.IntN(5)
-	slices.SortStableFunc(report.Rows, func(a, b client.UsageRow) int { return cmp.Compare(b.Value.Whole, a.Value.Whole) })
+	slices.SortStableFunc(report.Rows, func(a, b quipu.UsageRow) int { return cmp.Compare(b.Value.Floor(), a.Value.Floor()) })
 	expectSame(fmt.Sprint("&top=", top), report.Rows[:min(top, len(report.Rows))])
 }

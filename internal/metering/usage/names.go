@@ -4,7 +4,6 @@ import (
 	"context"
 	"strings"
 
-	"github.com/quipudb/quipu"
 	"github.com/quipudb/quipu/internal/metering"
 	"github.com/quipudb/quipu/internal/store"
 )
@@ -12,7 +11,7 @@ import (
 // Name is a metric that has history.
 type Name struct {
 	Metric string
-	Kind   quipu.NameKind
+	Kind   store.NameKind
 }
 
 // afterAll sorts after every byte that can follow a rollup's kind or start.

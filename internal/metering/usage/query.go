@@ -11,10 +11,10 @@ import (
 
 	"github.com/cespare/xxhash/v2"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/metering"
-	"github.com/quipudb/quipu/internal/naming"
+	"github.com/quipudb/quipu/internal/store"
 )
 
 // The entries of the parameter "by" that are not label names. In "by" and "label", labelPrefix may precede any label name,
@@ -37,7 +37,7 @@ type Query struct {
 	By []string
 
 	metric   string
-	kind     quipu.NameKind // KindNone to use the kind of the metric's history
+	kind     store.NameKind // KindNone to use the kind of the metric's history
 	step     metering.Step
 	from, to bound
 
@@ -84,8 +84,8 @@ func ParseQuery(params url.Values) (q Query, err error) {
 		return q, quipu.Invalid("name", `must not contain "{": omit the labels, and select them with the parameters "label" and "by"`)
 	}
 	if params.Has("kind") {
-		kinds := map[string]quipu.NameKind{"counter": quipu.KindCounter, "set": quipu.KindItems}
-		if q.kind = kinds[params.Get("kind")]; q.kind == quipu.KindNone {
+		kinds := map[string]store.NameKind{"counter": store.KindCounter, "set": store.KindItems}
+		if q.kind = kinds[params.Get("kind")]; q.kind == store.KindNone {
 			return q, quipu.Invalid("kind", "must be counter or set, not %.64q", params.Get("kind"))
 		}
 	}
@@ -130,7 +130,7 @@ func (q *Query) parseBy(params url.Values) error {
 			q.bySubject = true
 		case entry == byAllLabels:
 			q.allLabels = true
-		case naming.IsLabelName(name):
+		case quipu.IsLabelName(name):
 			q.labels = append(q.labels, name)
 		default:
 			return quipu.Invalid("by", `must be "subject", "*" or label names, separated by commas, but contains %.64q`, entry)
@@ -149,7 +149,7 @@ func (q *Query) parseFilters(params url.Values) error {
 		if name == bySubject { // it would match no event
 			return quipu.Invalid("label", "cannot select a subject: use the parameter subject, or label:subject for an attribute of that name")
 		}
-		if name = strings.TrimPrefix(name, labelPrefix); !ok || !naming.IsLabelName(name) {
+		if name = strings.TrimPrefix(name, labelPrefix); !ok || !quipu.IsLabelName(name) {
 			return quipu.Invalid("label", "must be a label name, an equals sign and a value, such as plan=pro, not %.64q", filter)
 		}
 		q.filters[name] = append(q.filters[name], value)
@@ -235,19 +235,19 @@ func (q *Query) rowLabels(seriesLabels string) (kept string, ok bool) {
 	labels := parseLabels(seriesLabels)
 	for name, values := range q.filters {
 		value := ""
-		if i := slices.IndexFunc(labels, func(l naming.Label) bool { return l.Name == name }); i >= 0 {
+		if i := slices.IndexFunc(labels, func(l quipu.Label) bool { return l.Name == name }); i >= 0 {
 			value = labels[i].Value
 		}
 		if !slices.Contains(values, value) {
 			return "", false
 		}
 	}
-	labels = slices.DeleteFunc(labels, func(l naming.Label) bool { return !q.allLabels && !slices.Contains(q.labels, l.Name) })
-	return string(naming.AppendLabels(nil, labels)), true
+	labels = slices.DeleteFunc(labels, func(l quipu.Label) bool { return !q.allLabels && !slices.Contains(q.labels, l.Name) })
+	return string(quipu.AppendLabels(nil, labels)), true
 }
 
 // parseLabels parses labels in canonical form.
-func parseLabels(canonical string) []naming.Label {
-	_, labels, _ := naming.ParseSeries("m" + canonical)
+func parseLabels(canonical string) []quipu.Label {
+	_, labels, _ := quipu.ParseSeries("m" + canonical)
 	return labels
 }

@@ -5,8 +5,9 @@ import (
 	"strings"
 	"time"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/metering"
+	"github.com/quipudb/quipu/internal/store"
 )
 
 // bound is one end of a time range. The zero value is an omitted bound.
@@ -143,9 +144,9 @@ func (h *history) checkRetained(from, to time.Time, step metering.Step) error {
 }
 
 // checkBound returns an error if t is finer than the rollups around it.
-func (h *history) checkBound(field string, t time.Time, kind quipu.NameKind) error {
+func (h *history) checkBound(field string, t time.Time, kind store.NameKind) error {
 	switch {
-	case kind == quipu.KindItems:
+	case kind == store.KindItems:
 		return checkAligned(field, t, metering.Day, "distinct items are kept per day")
 	case h.hoursExpired(t):
 		return checkAligned(field, t, metering.Day, "the hours of that month have expired")

@@ -7,7 +7,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/metering"
 	"github.com/quipudb/quipu/internal/store"
@@ -129,9 +129,9 @@ func (r *request) load(ctx context.Context, events []int) error {
 // loadDeadlinesAndIDs sets the values of r.deadlines, and r.ids, with one read.
 func (r *request) loadDeadlinesAndIDs(ctx context.Context) error {
 	days := slices.Collect(maps.Keys(r.deadlines))
-	reads := make([]quipu.Op, len(days))
+	reads := make([]store.Op, len(days))
 	for i, key := range days {
-		reads[i] = quipu.Op{Kind: quipu.KindGet, Tenant: r.tenant, Name: key.deadlineName()}
+		reads[i] = store.Op{Kind: store.KindGet, Tenant: r.tenant, Name: key.deadlineName()}
 	}
 	results, err := metering.ReadAll(ctx, r.backend, append(reads, idListReads(r.calendar)...)...)
 	if err != nil {
@@ -253,11 +253,11 @@ func (r *request) rejectUnlessRetries(ctx context.Context, rejected map[int]Stat
 // decideRetries reads the records of events, and decides each event that has one.
 func (r *request) decideRetries(ctx context.Context, events []int) error {
 	hashes := r.ids.names()
-	reads := make([]quipu.Op, 0, len(events)*len(hashes))
+	reads := make([]store.Op, 0, len(events)*len(hashes))
 	for _, i := range events {
 		field := r.events[i].recordField()
 		for _, name := range hashes {
-			reads = append(reads, quipu.Op{Kind: quipu.KindGetField, Tenant: r.tenant, Name: name, Member: field})
+			reads = append(reads, store.Op{Kind: store.KindGetField, Tenant: r.tenant, Name: name, Member: field})
 		}
 	}
 	results, err := metering.ReadAll(ctx, r.backend, reads...)
@@ -271,9 +271,9 @@ func (r *request) decideRetries(ctx context.Context, events []int) error {
 }
 
 // decideRetry decides an event if it has a record. results are those of operations on its field in the ID hashes.
-func (r *request) decideRetry(event int, results []quipu.Result) {
+func (r *request) decideRetry(event int, results []store.Result) {
 	for i := range results {
-		switch results[i].Value.Whole {
+		switch results[i].Value.Floor() {
 		case 0: // the field is absent
 		case r.events[event].checksum():
 			r.statuses[event] = Duplicate
@@ -320,7 +320,7 @@ func (r *request) commitEach(ctx context.Context, events []int) error {
 	for len(events) > 0 {
 		var built []*group
 		var groups []store.Group
-		var ops []quipu.Op
+		var ops []store.Op
 		for bytes := 0; len(built) < len(events) && bytes < limit.BatchBytes; {
 			g := r.newGroup(events[len(built):][:1])
 			groups = append(groups, store.Group{First: len(ops), Count: len(g.ops), AllOrNothing: true, Watches: g.watches})
@@ -328,7 +328,7 @@ func (r *request) commitEach(ctx context.Context, events []int) error {
 			ops = append(ops, g.ops...)
 			bytes += g.bytes
 		}
-		results := make([]quipu.Result, len(ops))
+		results := make([]store.Result, len(ops))
 		r.backend.Do(ctx, ops, groups, results)
 
 		var failure error
@@ -351,7 +351,7 @@ func (r *request) commitEach(ctx context.Context, events []int) error {
 
 // decide sets the statuses that follow from the results of g. If a total or rollup rejected the group, it returns the
 // status that is due to at least one of the events. An error concerns the whole request.
-func (r *request) decide(g *group, results []quipu.Result) (rejection Status, err error) {
+func (r *request) decide(g *group, results []store.Result) (rejection Status, err error) {
 	var failure *quipu.Error
 	if !errors.As(metering.Failure(results), &failure) {
 		next := guardOps

@@ -14,7 +14,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/metering"
 	"github.com/quipudb/quipu/internal/store"
@@ -57,7 +57,7 @@ func TestRejections(t *testing.T) {
 	f.expectRows("name=s", "2026-03-10T00:00:00Z,1")
 	f.expectRows("name=fourth")
 
-	f.apply(quipu.Op{Kind: quipu.KindReset, Tenant: tenant, Name: "big"})
+	f.apply(store.Op{Kind: store.KindReset, Tenant: tenant, Name: "big"})
 	f.expect("overflow accepted", add("8", "big", "8", nil), add("5", "big", "7", nil)) // only the rollups are nearly full
 	f.expectTotal("big", "7")
 	f.expectRows("name=big&step=hour", noon+","+largest)
@@ -124,7 +124,7 @@ func TestTenantDeletedDuringRequest(t *testing.T) {
 	f := newFixture(t, "Asia/Tokyo", noon)
 	f.acceptAll(add("a", "c", "1", nil))
 	f.beforeCommit = f.once(func() {
-		f.apply(quipu.Op{Kind: quipu.KindDropTenant, Tenant: tenant})
+		f.apply(store.Op{Kind: store.KindDropTenant, Tenant: tenant})
 		f.cfg.TimeZone = "UTC"
 	})
 	f.acceptAll(add("b", "c", "2", nil))
@@ -216,7 +216,7 @@ type slowBackend struct{ metering.Backend }
 
 const slowRoundTrip = limit.Deadline * 2 / 15
 
-func (b slowBackend) Read(ctx context.Context, ops []quipu.Op, results []quipu.Result) error {
+func (b slowBackend) Read(ctx context.Context, ops []store.Op, results []store.Result) error {
 	if err := b.Backend.Read(ctx, ops, results); err != nil {
 		return err
 	}
@@ -224,12 +224,12 @@ func (b slowBackend) Read(ctx context.Context, ops []quipu.Op, results []quipu.R
 	return ctx.Err()
 }
 
-func (b slowBackend) Do(ctx context.Context, ops []quipu.Op, groups []store.Group, results []quipu.Result) {
+func (b slowBackend) Do(ctx context.Context, ops []store.Op, groups []store.Group, results []store.Result) {
 	b.Backend.Do(ctx, ops, groups, results)
 	time.Sleep(slowRoundTrip)
 	if ctx.Err() != nil {
 		for i := range results {
-			results[i] = quipu.Result{Code: quipu.CodeUnknown}
+			results[i] = store.Result{Code: quipu.CodeUnknown}
 		}
 	}
 }
@@ -274,7 +274,7 @@ func retryWhileCounting(f *fixture, events []Event) (attempts int) {
 			}
 			return attempts
 		}
-		total := int(f.apply(quipu.Op{Kind: quipu.KindStat, Tenant: tenant, Name: "c"}).Value.Whole)
+		total := int(f.apply(store.Op{Kind: store.KindStat, Tenant: tenant, Name: "c"}).Value.Floor())
 		if total <= counted || total > len(events) || !errors.Is(err, quipu.ErrUnknown) {
 			f.t.Fatalf("attempt %d: the total went from %d to %d, with %v; want progress and an unknown outcome", attempts, counted, total, err)
 		}
@@ -362,7 +362,7 @@ func TestAgainstModel(t *testing.T) {
 					status = TooManyNames
 				default:
 					if seen[e.ID], isSet[e.Series] = content, e.Item != ""; e.Item == "" {
-						perDay[time.Date(when.Year(), when.Month(), when.Day(), 0, 0, 0, 0, loc).Format(time.RFC3339)] += e.Value.Whole
+						perDay[time.Date(when.Year(), when.Month(), when.Day(), 0, 0, 0, 0, loc).Format(time.RFC3339)] += e.Value.Floor()
 					}
 				}
 				events, want = append(events, e), append(want, status.String())

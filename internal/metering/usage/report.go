@@ -10,8 +10,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/quipudb/quipu"
-	"github.com/quipudb/quipu/client"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/metering"
 	"github.com/quipudb/quipu/internal/naming"
@@ -45,7 +44,7 @@ const listingsPerPage = 300
 //
 // It fails with quipu.CodeInvalid if the stored periods cannot give an exact answer for the range, with quipu.CodeTooLarge
 // beyond one of the limits for usage, and with quipu.CodeOverflow if a sum overflows. It never returns a partial row.
-func (r *Reporter) Report(ctx context.Context, q Query) (*client.Usage, error) {
+func (r *Reporter) Report(ctx context.Context, q Query) (*quipu.Usage, error) {
 	b := &builder{
 		Reporter: r, reader: countingReader{Reader: r.Reader}, query: &q,
 		sums: make(map[string]*rowSum), matches: make(map[string]match),
@@ -97,7 +96,7 @@ type match struct {
 // maxMatchBytes bounds builder.matches. It is enough for about 10,000 series of an HTTP server.
 const maxMatchBytes = 4 << 20
 
-// row is a compact form of client.UsageRow.
+// row is a compact form of quipu.UsageRow.
 type row struct {
 	subject    string
 	start, end time.Time
@@ -141,9 +140,9 @@ func (b *builder) plan(ctx context.Context) (err error) {
 	return nil
 }
 
-func (r *Reporter) kindOf(ctx context.Context, q *Query) (quipu.NameKind, error) {
+func (r *Reporter) kindOf(ctx context.Context, q *Query) (store.NameKind, error) {
 	kind := q.kind
-	if kind == quipu.KindNone {
+	if kind == store.KindNone {
 		names, _, err := r.names(ctx, q.metric+"{", "", 2)
 		switch {
 		case err != nil:
@@ -153,10 +152,10 @@ func (r *Reporter) kindOf(ctx context.Context, q *Query) (quipu.NameKind, error)
 		case len(names) == 1:
 			kind = names[0].Kind
 		default:
-			kind = quipu.KindCounter
+			kind = store.KindCounter
 		}
 	}
-	if kind == quipu.KindItems && q.step == metering.Hour {
+	if kind == store.KindItems && q.step == metering.Hour {
 		return kind, quipu.Invalid("step", "must be day or longer for a set: distinct items are not kept per hour")
 	}
 	return kind, nil
@@ -187,7 +186,7 @@ func (b *builder) build(ctx context.Context) error {
 		}
 	}
 	if b.query.perSubject() {
-		absent, err := metering.ReadOne(ctx, b.Reader, quipu.Op{Kind: quipu.KindStat, Tenant: b.Tenant, Name: tombstonePrefix})
+		absent, err := metering.ReadOne(ctx, b.Reader, store.Op{Kind: store.KindStat, Tenant: b.Tenant, Name: tombstonePrefix})
 		if b.revision = absent.Revision; err != nil {
 			return err
 		}
@@ -223,7 +222,7 @@ func (b *builder) add(ctx context.Context, rollup *storedRollup) error {
 		message := fmt.Sprintf("the sum for %s overflows; use a shorter step, or more labels in by", formatTime(b.period.start))
 		return &quipu.Error{Code: quipu.CodeOverflow, Message: message}
 	}
-	if rollup.Kind == quipu.KindItems {
+	if rollup.Kind == store.KindItems {
 		s.sets, size = append(s.sets, rollup.name), size+entryBytes+len(rollup.name)
 	}
 	b.sumBytes += size
@@ -285,9 +284,11 @@ func (b *builder) endPeriod(ctx context.Context) (err error) {
 		}
 		s, r := b.sums[labels], b.period
 		if r.labels, r.value = labels, s.value; len(s.sets) > 1 {
-			if r.value.Whole, err = b.countUnion(ctx, s); err != nil {
+			count, err := b.countUnion(ctx, s)
+			if err != nil {
 				return err
 			}
+			r.value = quipu.Int(count)
 		}
 		if err := b.appendRow(&r); err != nil {
 			return err
@@ -324,7 +325,7 @@ func (b *builder) keepTop(n int) {
 
 // countUnion returns the number of distinct items in a row's sets.
 func (b *builder) countUnion(ctx context.Context, s *rowSum) (int64, error) {
-	if s.value.Whole > limit.UsageItems {
+	if s.value.Floor() > limit.UsageItems {
 		return 0, tooLarge("a row is the union of sets that have more than %d items together; "+
 			"use whole months or single days, with by=* if the series have labels", limit.UsageItems)
 	}
@@ -364,15 +365,15 @@ func (b *builder) omitErased(ctx context.Context) error {
 	return err
 }
 
-func (b *builder) report() (*client.Usage, error) {
+func (b *builder) report() (*quipu.Usage, error) {
 	q := b.query
 	if q.top > 0 {
 		b.keepTop(q.top)
 	}
-	report := &client.Usage{
+	report := &quipu.Usage{
 		Tenant: b.Tenant, Name: q.metric, Kind: q.kind.String(), Step: q.stepName(), TimeZone: b.history.Location.String(),
 		From: expressible(b.from), To: expressible(b.to), Closed: !b.to.After(b.history.ClosedBefore),
-		Rows: make([]client.UsageRow, len(b.rows)), Cursor: b.next,
+		Rows: make([]quipu.UsageRow, len(b.rows)), Cursor: b.next,
 	}
 	names := make(map[string]struct{})
 	for i, r := range b.rows {
@@ -380,7 +381,7 @@ func (b *builder) report() (*client.Usage, error) {
 		for _, l := range parseLabels(r.labels) {
 			labels[l.Name], names[l.Name] = l.Value, struct{}{}
 		}
-		report.Rows[i] = client.UsageRow{
+		report.Rows[i] = quipu.UsageRow{
 			Start: expressible(r.start), End: expressible(r.end), Subject: r.subject, Labels: labels, Value: r.value,
 		}
 	}

@@ -11,8 +11,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/quipudb/quipu"
-	"github.com/quipudb/quipu/client"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/metering"
 	"github.com/quipudb/quipu/internal/store"
@@ -246,10 +245,10 @@ func TestReportLimits(t *testing.T) {
 		query       Query
 		label, want string
 	}{
-		{Query{kind: quipu.KindCounter, allLabels: true}, `{k="%06d"}`, "50000 rows"},
-		{Query{kind: quipu.KindCounter, allLabels: true, limit: 100}, `{k%06d="v"}`, "64 label names"},
-		{Query{kind: quipu.KindItems}, `{k="%06d"}`, "1000000 items"},
-		{Query{kind: quipu.KindCounter, filters: map[string][]string{"k": {"000007"}}}, `{k="%06d"}`, ""},
+		{Query{kind: store.KindCounter, allLabels: true}, `{k="%06d"}`, "50000 rows"},
+		{Query{kind: store.KindCounter, allLabels: true, limit: 100}, `{k%06d="v"}`, "64 label names"},
+		{Query{kind: store.KindItems}, `{k="%06d"}`, "1000000 items"},
+		{Query{kind: store.KindCounter, filters: map[string][]string{"k": {"000007"}}}, `{k="%06d"}`, ""},
 	} {
 		r := f.reporter()
 		r.Reader = &endlessHistory{Reader: f, label: tc.label, rollup: store.ListEntry{Kind: tc.query.kind, Value: quipu.Int(20)}}
@@ -268,12 +267,12 @@ func TestMoreSeriesThanCached(t *testing.T) {
 	f := newFixture(t, "UTC", noon)
 	f.acceptAll(add("1", "c", "1", nil))
 	r, reserved := f.reporter(), 0
-	r.Reader = &endlessHistory{Reader: f, label: `{k="%06d"}`, rollup: store.ListEntry{Kind: quipu.KindCounter, Value: quipu.Int(20)}}
+	r.Reader = &endlessHistory{Reader: f, label: `{k="%06d"}`, rollup: store.ListEntry{Kind: store.KindCounter, Value: quipu.Int(20)}}
 	r.Reserve = func(bytes int) error {
 		reserved += bytes
 		return nil
 	}
-	query := Query{metric: "m", kind: quipu.KindCounter, step: metering.Day, filters: map[string][]string{"k": {"000007", "049999"}}}
+	query := Query{metric: "m", kind: store.KindCounter, step: metering.Day, filters: map[string][]string{"k": {"000007", "049999"}}}
 	if report, err := r.Report(t.Context(), query); err != nil || len(report.Rows) != 1 || report.Rows[0].Value != quipu.Int(40) {
 		t.Errorf("got %+v, %v; want 40", report, err)
 	}
@@ -329,9 +328,9 @@ func TestCSV(t *testing.T) {
 		"-1\n=a": "\"'-1\n=a\"", "-5": "-5", "-0.25": "-0.25", "a=b": "a=b", `a,"b"`: `"a,""b"""`,
 	} {
 		labels := map[string]string{"value": value, "subject": "label"}
-		row := client.UsageRow{Start: *at(noon), End: *at(noon), Subject: value, Labels: labels, Value: quipu.Int(-3)}
+		row := quipu.UsageRow{Start: *at(noon), End: *at(noon), Subject: value, Labels: labels, Value: quipu.Int(-3)}
 		var got strings.Builder
-		err := WriteCSV(&got, &client.Usage{Rows: []client.UsageRow{row}}, []string{"subject", "*", "label:subject"})
+		err := WriteCSV(&got, &quipu.Usage{Rows: []quipu.UsageRow{row}}, []string{"subject", "*", "label:subject"})
 		want = "start,end,subject,label:subject,label:value,value\n" + strings.Join([]string{noon, noon, want, "label", want, "-3\n"}, ",")
 		if err != nil || got.String() != want {
 			t.Errorf("got %q, %v; want %q", got.String(), err, want)

@@ -10,8 +10,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/quipudb/quipu"
-	"github.com/quipudb/quipu/client"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/metering"
 	"github.com/quipudb/quipu/internal/pool"
@@ -67,17 +66,17 @@ func (f *fixture) now() time.Time { return time.UnixMilli(f.nowMs.Load()) }
 // advance moves the clock and log time.
 func (f *fixture) advance(d time.Duration) {
 	f.nowMs.Add(d.Milliseconds())
-	f.apply(quipu.Op{Kind: quipu.KindAdd, Tenant: "other", Name: "tick"})
+	f.apply(store.Op{Kind: store.KindAdd, Tenant: "other", Name: "tick"})
 }
 
-func (f *fixture) apply(op quipu.Op) quipu.Result {
-	results := make([]quipu.Result, 1)
-	f.Pool.Do(context.Background(), []quipu.Op{op}, nil, results)
+func (f *fixture) apply(op store.Op) store.Result {
+	results := make([]store.Result, 1)
+	f.Pool.Do(context.Background(), []store.Op{op}, nil, results)
 	return results[0]
 }
 
 // Do implements metering.Backend.
-func (f *fixture) Do(ctx context.Context, ops []quipu.Op, groups []store.Group, results []quipu.Result) {
+func (f *fixture) Do(ctx context.Context, ops []store.Op, groups []store.Group, results []store.Result) {
 	f.rounds.Add(1)
 	fault := memstore.NoFault
 	if f.beforeCommit != nil && groups != nil {
@@ -89,13 +88,13 @@ func (f *fixture) Do(ctx context.Context, ops []quipu.Op, groups []store.Group, 
 	codes := map[memstore.Fault]quipu.Code{memstore.FailBefore: quipu.CodeNoMajority, memstore.LoseResult: quipu.CodeUnknown}
 	if code, ok := codes[fault]; ok {
 		for i := range results {
-			results[i] = quipu.Result{Code: code}
+			results[i] = store.Result{Code: code}
 		}
 	}
 }
 
 // Read implements store.Reader.
-func (f *fixture) Read(ctx context.Context, ops []quipu.Op, results []quipu.Result) error {
+func (f *fixture) Read(ctx context.Context, ops []store.Op, results []store.Result) error {
 	f.rounds.Add(1)
 	return f.Pool.Read(ctx, ops, results)
 }
@@ -179,7 +178,7 @@ func repeat(s Status, n int) string { return strings.TrimSpace(strings.Repeat(s.
 
 func (f *fixture) expectTotal(series, want string) {
 	f.t.Helper()
-	if got := f.apply(quipu.Op{Kind: quipu.KindStat, Tenant: tenant, Name: series}); got.Value.String() != want {
+	if got := f.apply(store.Op{Kind: store.KindStat, Tenant: tenant, Name: series}); got.Value.String() != want {
 		f.t.Errorf("total of %s: got %v, want %s", series, got.Value, want)
 	}
 }
@@ -188,7 +187,7 @@ func (f *fixture) reporter() *Reporter {
 	return &Reporter{Reader: f, Config: &f.cfg, Tenant: tenant, Reserve: func(int) error { return nil }}
 }
 
-func (f *fixture) report(query string) (*client.Usage, error) {
+func (f *fixture) report(query string) (*quipu.Usage, error) {
 	params, _ := url.ParseQuery(query)
 	q, err := ParseQuery(params)
 	if err != nil {
@@ -198,7 +197,7 @@ func (f *fixture) report(query string) (*client.Usage, error) {
 }
 
 // allPages returns a report with the rows of all its pages.
-func (f *fixture) allPages(query string) (*client.Usage, error) {
+func (f *fixture) allPages(query string) (*quipu.Usage, error) {
 	all, err := f.report(query)
 	params, _ := url.ParseQuery(query)
 	for page := all; err == nil && page.Cursor != ""; {

@@ -21,7 +21,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/background"
 	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/pool"
@@ -100,12 +100,12 @@ type Meter struct {
 
 // counterOp is a reusable add operation on one node counter, with its precomputed hash.
 type counterOp struct {
-	op   quipu.Op
+	op   store.Op
 	hash uint64
 }
 
 func newCounterOp(node, name string) counterOp {
-	op := quipu.Op{Kind: quipu.KindAdd, Tenant: quipu.NodeTenant, Name: node + "/" + name}
+	op := store.Op{Kind: store.KindAdd, Tenant: quipu.NodeTenant, Name: node + "/" + name}
 	return counterOp{op: op, hash: store.Hash(op.Tenant, op.Name)}
 }
 
@@ -283,7 +283,7 @@ func (m *Meter) flushDone(s *pool.Submission) {
 
 // Reader executes read operations for Meter.Counters.
 type Reader interface {
-	Read(ctx context.Context, ops []quipu.Op, results []quipu.Result) error
+	Read(ctx context.Context, ops []store.Op, results []store.Result) error
 }
 
 // Counters returns this node's counters. It omits any counter that cannot be read, and then also
@@ -298,12 +298,12 @@ func (m *Meter) Counters(ctx context.Context, r Reader) ([]wire.NodeCounter, err
 		counters = append(counters, wire.NodeCounter{Name: s.Name, SinceStart: s.Read()})
 	}
 
-	ops := make([]quipu.Op, len(counters))
+	ops := make([]store.Op, len(counters))
 	for i, c := range counters {
 		ops[i] = newCounterOp(m.cfg.Node, c.Name).op
-		ops[i].Kind = quipu.KindGet
+		ops[i].Kind = store.KindGet
 	}
-	results := make([]quipu.Result, len(ops))
+	results := make([]store.Result, len(ops))
 	if err := r.Read(ctx, ops, results); err != nil {
 		return nil, err
 	}
@@ -312,7 +312,7 @@ func (m *Meter) Counters(ctx context.Context, r Reader) ([]wire.NodeCounter, err
 	var firstErr error
 	for i, c := range counters {
 		if err := results[i].Err(); err == nil {
-			c.Lifetime = max(results[i].Value.Whole, m.earlierTotal(c.Name, results[i].Value.Whole)+int64(c.SinceStart))
+			c.Lifetime = max(results[i].Value.Floor(), m.earlierTotal(c.Name, results[i].Value.Floor())+int64(c.SinceStart))
 			readable = append(readable, c)
 		} else if firstErr == nil {
 			firstErr = fmt.Errorf("%s: %w", c.Name, err)
@@ -355,7 +355,7 @@ type Lister interface {
 func Lifetime(ctx context.Context, l Lister, node string) (map[string]int64, error) {
 	counters := make(map[string]int64)
 	req := store.ListRequest{
-		Target: store.ListNames, Tenant: quipu.NodeTenant, Prefix: node + "/", Kind: quipu.KindCounter, Limit: limit.ListPage,
+		Target: store.ListNames, Tenant: quipu.NodeTenant, Prefix: node + "/", Kind: store.KindCounter, Limit: limit.ListPage,
 	}
 	for {
 		page, err := l.List(ctx, req)
@@ -363,7 +363,7 @@ func Lifetime(ctx context.Context, l Lister, node string) (map[string]int64, err
 			return nil, fmt.Errorf("read counters of node %s: %w", node, err)
 		}
 		for _, e := range page.Entries {
-			counters[strings.TrimPrefix(e.Name, req.Prefix)] = e.Value.Whole
+			counters[strings.TrimPrefix(e.Name, req.Prefix)] = e.Value.Floor()
 		}
 		if !page.More {
 			return counters, nil

@@ -16,7 +16,7 @@ import (
 
 	"go.uber.org/goleak"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/background"
 	"github.com/quipudb/quipu/internal/pool"
 	"github.com/quipudb/quipu/internal/store"
@@ -33,7 +33,7 @@ type testNode struct {
 	meter *Meter
 	pool  interface {
 		Pool
-		Do(ctx context.Context, ops []quipu.Op, groups []store.Group, results []quipu.Result)
+		Do(ctx context.Context, ops []store.Op, groups []store.Group, results []store.Result)
 		Shutdown(ctx context.Context) error
 		Close()
 	}
@@ -82,9 +82,9 @@ func (n *testNode) stop() {
 }
 
 func (n *testNode) add() quipu.Code {
-	results := make([]quipu.Result, 1)
-	op := quipu.Op{Kind: quipu.KindAdd, Tenant: quipu.DefaultTenant, Name: "hits", Value: quipu.Int(1)}
-	n.pool.Do(context.Background(), []quipu.Op{op}, nil, results)
+	results := make([]store.Result, 1)
+	op := store.Op{Kind: store.KindAdd, Tenant: quipu.DefaultTenant, Name: "hits", Value: quipu.Int(1)}
+	n.pool.Do(context.Background(), []store.Op{op}, nil, results)
 	n.requests.Add(1)
 	return results[0].Code
 }
@@ -143,13 +143,13 @@ func TestSplitSubmission(t *testing.T) {
 		synctest.Wait()
 		shards.Inject(1, memstore.FailBefore)
 		shards.Inject(2, memstore.LoseResult)
-		ops := []quipu.Op{
-			{Kind: quipu.KindAdd, Tenant: "t0", Name: "a"},
-			{Kind: quipu.KindAdd, Tenant: "t1", Name: "a"},
-			{Kind: quipu.KindAdd, Tenant: "t2", Name: "a"},
-			{Kind: quipu.KindDropAll},
+		ops := []store.Op{
+			{Kind: store.KindAdd, Tenant: "t0", Name: "a"},
+			{Kind: store.KindAdd, Tenant: "t1", Name: "a"},
+			{Kind: store.KindAdd, Tenant: "t2", Name: "a"},
+			{Kind: store.KindDropAll},
 		}
-		shards.Do(t.Context(), ops, nil, make([]quipu.Result, len(ops)))
+		shards.Do(t.Context(), ops, nil, make([]store.Result, len(ops)))
 		time.Sleep(2 * activePeriod)
 		checkCounters(t, shards, map[string]int64{Starts: 1, Requests: 1, Operations: 3})
 	})
@@ -380,11 +380,11 @@ func TestUnreadableCounter(t *testing.T) {
 // partialReader fails to read the Operations counter and returns 7 for all others.
 type partialReader struct{}
 
-func (partialReader) Read(_ context.Context, ops []quipu.Op, results []quipu.Result) error {
+func (partialReader) Read(_ context.Context, ops []store.Op, results []store.Result) error {
 	for i := range ops {
 		results[i].Value = quipu.Int(7)
 		if ops[i].Name == "n1/"+Operations {
-			results[i] = quipu.Result{Code: quipu.CodeOverflow}
+			results[i] = store.Result{Code: quipu.CodeOverflow}
 		}
 	}
 	return nil

@@ -16,7 +16,6 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
-	"github.com/quipudb/quipu"
 	"github.com/quipudb/quipu/internal/ledger"
 	"github.com/quipudb/quipu/internal/ledger/kv"
 	"github.com/quipudb/quipu/internal/store"
@@ -37,7 +36,7 @@ func fillerName(i int) string { return fmt.Sprintf("f%x", sha256.Sum256(fmt.Appe
 // fill adds 1 to "c" and to so many later names that a new owner must read the database to get "c". It flushes them.
 func (f *fixture) fill(o *owner) {
 	f.Helper()
-	ops := []quipu.Op{add("c", 1)}
+	ops := []store.Op{add("c", 1)}
 	for i := range fillerNames {
 		ops = append(ops, add(fillerName(i), 1))
 	}
@@ -375,7 +374,7 @@ func TestSnapshotOutlivesCompactions(t *testing.T) {
 			f.expectError(o.KeepSnapshot(f.Context(), root), nil)
 		}
 		report, tables := verifyRoot(f.T, f.db, root)
-		if sum, kept := report.Tenants[0].Sum.Whole, o.Stats().Storage.ObsoleteBlobs; sum != 1 || int(kept) != len(tables)+1 {
+		if sum, kept := report.Tenants[0].Sum.Floor(), o.Stats().Storage.ObsoleteBlobs; sum != 1 || int(kept) != len(tables)+1 {
 			f.Errorf("got the sum %d and %d obsolete blobs, want 1 and %d", sum, kept, len(tables)+1)
 		}
 		f.expectError(f.acquire().KeepSnapshot(f.Context(), root), lsm.ErrNotPinned)
@@ -401,7 +400,7 @@ func TestSmallDeletionIsPurged(t *testing.T) {
 		if !isStored() {
 			f.Fatal("the name is not visible in any blob")
 		}
-		f.write(o, quipu.Op{Kind: quipu.KindDelete, Tenant: "t", Name: secret})
+		f.write(o, store.Op{Kind: store.KindDelete, Tenant: "t", Name: secret})
 		f.cfg.tickInterval = 100 * time.Hour
 		for range 2 {
 			f.acquire()
@@ -441,7 +440,7 @@ func TestRequestIDsAreFoundEverywhere(t *testing.T) {
 	run(t, func(f *fixture) {
 		o := f.acquire()
 		op := add("c", 1)
-		op.Options = &quipu.Options{ID: quipu.NewIDSource(time.Now).Next()}
+		op.Options = &store.Options{ID: store.NewIDSource(time.Now).Next()}
 		f.write(o, op)
 		for _, move := range []func(){func() { o = f.acquire() }, func() { f.flush(o) }, func() { o = f.acquire() }} {
 			move()

@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/ledger"
 	"github.com/quipudb/quipu/internal/store"
 	"github.com/quipudb/quipu/internal/tablestore/lsm"
@@ -140,8 +140,8 @@ func (s *localStore) ImportIDs(ctx context.Context, ids []store.UsedID) (int, er
 }
 
 func (s *localStore) MaxInFlight() int                              { return 1 }
-func (s *localStore) Resident([]quipu.Op, []uint64, []uint32) bool  { return true }
-func (s *localStore) Load(context.Context, []quipu.Op) error        { return nil }
-func (s *localStore) TryRead([]quipu.Op, []quipu.Result) bool       { return false }
+func (s *localStore) Resident([]store.Op, []uint64, []uint32) bool  { return true }
+func (s *localStore) Load(context.Context, []store.Op) error        { return nil }
+func (s *localStore) TryRead([]store.Op, []store.Result) bool       { return false }
 func (s *localStore) Stale() (store.Reader, time.Duration)          { return s, 0 }
 func (s *localStore) WhenCurrent(_ time.Duration, done func(error)) { done(nil) }

@@ -13,7 +13,6 @@ import (
 
 	"github.com/cespare/xxhash/v2"
 
-	"github.com/quipudb/quipu"
 	"github.com/quipudb/quipu/internal/store"
 	"github.com/quipudb/quipu/internal/tablestore/table/tabletest"
 )
@@ -66,19 +65,19 @@ func (f *fixture) coldOwner(o *owner) *owner {
 }
 
 // hashedAdd adds to a counter whose name compresses poorly, and has a random position among the others.
-func hashedAdd(i int) quipu.Op {
+func hashedAdd(i int) store.Op {
 	return add(fmt.Sprintf("%016x", xxhash.Sum64String(fmt.Sprint(i))), 1)
 }
 
-func expiringAdd(i int, ttl time.Duration) quipu.Op {
+func expiringAdd(i int, ttl time.Duration) store.Op {
 	op := hashedAdd(i)
-	op.Options = &quipu.Options{Expiry: quipu.Expiry{Mode: quipu.ExpirySet, Ms: ttl.Milliseconds()}}
+	op.Options = &store.Options{Expiry: store.Expiry{Mode: store.ExpirySet, Ms: ttl.Milliseconds()}}
 	return op
 }
 
-func (f *fixture) writeMany(o *owner, n int, op func(i int) quipu.Op) {
+func (f *fixture) writeMany(o *owner, n int, op func(i int) store.Op) {
 	f.Helper()
-	ops := make([]quipu.Op, n)
+	ops := make([]store.Op, n)
 	for i := range ops {
 		ops[i] = op(i)
 	}
@@ -128,7 +127,7 @@ func TestCostAfterExpiry(t *testing.T) {
 		const live, ttl = 10, 3 * time.Minute
 		o := f.acquire()
 		f.writeMany(o, live, hashedAdd)
-		f.writeMany(o, manyNames(), func(i int) quipu.Op { return expiringAdd(live+i, ttl) })
+		f.writeMany(o, manyNames(), func(i int) store.Op { return expiringAdd(live+i, ttl) })
 		swept := time.After(ttl + time.Second)
 		list := func() { f.expectListed(o, store.ListRequest{Tenant: "t"}, live) }
 		f.expectReclaimed(func() {
@@ -148,9 +147,9 @@ func TestCostOfFrequentTakeovers(t *testing.T) {
 		var sizes []int
 		for n := range owners {
 			o := f.acquire()
-			f.writeMany(o, idsPerOwner, func(i int) quipu.Op {
+			f.writeMany(o, idsPerOwner, func(i int) store.Op {
 				op := add("c", 1)
-				op.Options = &quipu.Options{ID: quipu.RequestID{Key: hashedAdd(n*idsPerOwner + i).Name}}
+				op.Options = &store.Options{ID: store.RequestID{Key: hashedAdd(n*idsPerOwner + i).Name}}
 				return op
 			})
 			time.Sleep(tenure)
@@ -167,7 +166,7 @@ func TestCostAfterDroppingTenant(t *testing.T) {
 	run(t, func(f *fixture) {
 		o := f.acquire()
 		f.writeMany(o, manyNames(), hashedAdd)
-		f.expectReclaimed(func() { f.write(o, quipu.Op{Kind: quipu.KindDropTenant, Tenant: "t"}) })
+		f.expectReclaimed(func() { f.write(o, store.Op{Kind: store.KindDropTenant, Tenant: "t"}) })
 	})
 }
 
@@ -175,8 +174,8 @@ func TestCostAfterDroppingTenant(t *testing.T) {
 func TestCostAfterDroppingTenantWithTTLs(t *testing.T) {
 	run(t, func(f *fixture) {
 		o := f.acquire()
-		f.writeMany(o, manyNames(), func(i int) quipu.Op { return expiringAdd(i, 30*24*time.Hour) })
-		f.expectReclaimed(func() { f.write(o, quipu.Op{Kind: quipu.KindDropTenant, Tenant: "t"}) })
+		f.writeMany(o, manyNames(), func(i int) store.Op { return expiringAdd(i, 30*24*time.Hour) })
+		f.expectReclaimed(func() { f.write(o, store.Op{Kind: store.KindDropTenant, Tenant: "t"}) })
 	})
 }
 
@@ -186,7 +185,7 @@ func TestCostOfVariedTTLs(t *testing.T) {
 		o, n := f.acquire(), manyNames()
 		// The limit allows for a flush, and for a compaction that reads the names and writes them again.
 		f.expectCost(o, cost{calls: n / 200, bytes: 3 * n * bytesPerName}, func() {
-			f.writeMany(o, n, func(i int) quipu.Op { return expiringAdd(i, day+29*day/time.Duration(n)*time.Duration(i)) })
+			f.writeMany(o, n, func(i int) store.Op { return expiringAdd(i, day+29*day/time.Duration(n)*time.Duration(i)) })
 			awaitCleanup()
 		})
 	})
@@ -196,7 +195,7 @@ func TestCostOfListingTenants(t *testing.T) {
 	run(t, func(f *fixture) {
 		const tenants = 100
 		o := f.acquire()
-		f.writeMany(o, manyNames(), func(i int) quipu.Op {
+		f.writeMany(o, manyNames(), func(i int) store.Op {
 			op := hashedAdd(i)
 			op.Tenant = fmt.Sprint("tenant-", i%tenants)
 			return op
@@ -222,7 +221,7 @@ func TestCostOfSmallDeletion(t *testing.T) {
 		// The first lookup also reads the Bloom filters.
 		const filterBytesPerName = 2
 		f.expectCost(o, cost{calls: smallCost.calls, bytes: smallCost.bytes + manyNames()*filterBytesPerName}, func() {
-			f.writeMany(o, 3, func(i int) quipu.Op { return quipu.Op{Kind: quipu.KindDelete, Tenant: "t", Name: hashedAdd(i).Name} })
+			f.writeMany(o, 3, func(i int) store.Op { return store.Op{Kind: store.KindDelete, Tenant: "t", Name: hashedAdd(i).Name} })
 			time.Sleep(30 * time.Minute)
 		})
 		f.expectValue(o, hashedAdd(0).Name, 0)
@@ -247,12 +246,12 @@ func TestCostOfRareWrites(t *testing.T) {
 		o := f.acquire()
 		f.writeMany(o, manyNames(), hashedAdd)
 		awaitCleanup()
-		ids := quipu.NewIDSource(time.Now)
+		ids := store.NewIDSource(time.Now)
 		const rewritesPerHour = 3 // each reads and writes the blobs
 		f.expectCost(o, cost{calls: 200, bytes: 2 * rewritesPerHour * f.totalBlobBytes()}, func() {
 			for range 120 {
 				op := hashedAdd(0)
-				op.Options = &quipu.Options{ID: ids.Next()}
+				op.Options = &store.Options{ID: ids.Next()}
 				f.write(o, op)
 				time.Sleep(30 * time.Second)
 			}
@@ -261,9 +260,9 @@ func TestCostOfRareWrites(t *testing.T) {
 }
 
 // newField adds a field to a large hash, as an event does with its ID.
-func newField(i int) quipu.Op {
-	op := quipu.Op{Kind: quipu.KindSetField, Tenant: "t", Name: "ids", Member: hashedAdd(i).Name}
-	op.Options = &quipu.Options{If: quipu.Precondition{Kind: quipu.IfItemAbsent}}
+func newField(i int) store.Op {
+	op := store.Op{Kind: store.KindSetField, Tenant: "t", Name: "ids", Member: hashedAdd(i).Name}
+	op.Options = &store.Options{If: store.Precondition{Kind: store.IfItemAbsent}}
 	return op
 }
 
@@ -275,7 +274,7 @@ func TestCostOfNewFields(t *testing.T) {
 		f.writeMany(o, n, newField)
 		o = f.coldOwner(o)
 		f.expectCost(o, cost{calls: smallCost.calls + added/100, bytes: f.totalBlobBytes() / 2}, func() {
-			f.writeMany(o, added, func(i int) quipu.Op { return newField(n + i) })
+			f.writeMany(o, added, func(i int) store.Op { return newField(n + i) })
 		})
 	})
 }
@@ -286,7 +285,7 @@ func TestCostOfExpiredHash(t *testing.T) {
 		const ttl = 3 * time.Minute
 		o := f.acquire()
 		f.writeMany(o, manyNames(), newField)
-		f.write(o, quipu.Op{Kind: quipu.KindExpire, Tenant: "t", Name: "ids", Options: expiringAdd(0, ttl).Options})
+		f.write(o, store.Op{Kind: store.KindExpire, Tenant: "t", Name: "ids", Options: expiringAdd(0, ttl).Options})
 		before := o.storage.commitBytes.Load()
 		f.expectReclaimed(func() { time.Sleep(ttl) })
 		if logged := o.storage.commitBytes.Load() - before; logged > 16<<10 {

@@ -15,7 +15,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/ledger/model"
 	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/store"
@@ -177,33 +177,33 @@ func (s *simulation) anyOwner() *Shard {
 }
 
 // probe is the first operation of each batch. Its result holds the batch's revision and log time.
-var probe = quipu.Op{Kind: quipu.KindGet, Tenant: "probe", Name: "absent"}
+var probe = store.Op{Kind: store.KindGet, Tenant: "probe", Name: "absent"}
 
-func (s *simulation) randomOp(kinds ...quipu.Kind) quipu.Op {
-	op := quipu.Op{Kind: kinds[s.intn(len(kinds))], Tenant: fmt.Sprint("t", s.intn(2)), Name: fmt.Sprint("c", s.intn(30))}
+func (s *simulation) randomOp(kinds ...store.Kind) store.Op {
+	op := store.Op{Kind: kinds[s.intn(len(kinds))], Tenant: fmt.Sprint("t", s.intn(2)), Name: fmt.Sprint("c", s.intn(30))}
 	switch op.Kind {
-	case quipu.KindAdd:
+	case store.KindAdd:
 		op.Value = quipu.Int(int64(1 + s.intn(9)))
-	case quipu.KindAddItem, quipu.KindRemoveItem, quipu.KindHasItem:
+	case store.KindAddItem, store.KindRemoveItem, store.KindHasItem:
 		op.Name, op.Member = fmt.Sprint("s", s.intn(3)), fmt.Sprint(s.intn(10))
 	}
 	return op
 }
 
-func (s *simulation) randomBatch(ids *quipu.IDSource, earlier *[]quipu.Op) *store.Batch {
-	ops := []quipu.Op{probe}
+func (s *simulation) randomBatch(ids *store.IDSource, earlier *[]store.Op) *store.Batch {
+	ops := []store.Op{probe}
 	for range 1 + s.intn(4) {
-		op := s.randomOp(quipu.KindAdd, quipu.KindAdd, quipu.KindAdd, quipu.KindDelete, quipu.KindAddItem, quipu.KindRemoveItem)
+		op := s.randomOp(store.KindAdd, store.KindAdd, store.KindAdd, store.KindDelete, store.KindAddItem, store.KindRemoveItem)
 		switch n := s.intn(1000); {
 		case n < 2:
-			op = quipu.Op{Kind: quipu.KindDropTenant, Tenant: op.Tenant}
+			op = store.Op{Kind: store.KindDropTenant, Tenant: op.Tenant}
 		case n < 10:
-			op = quipu.Op{Kind: quipu.KindDelete, Tenant: op.Tenant, Name: "s0"}
+			op = store.Op{Kind: store.KindDelete, Tenant: op.Tenant, Name: "s0"}
 		case n < 200:
-			op.Options = &quipu.Options{ID: ids.Next()}
+			op.Options = &store.Options{ID: ids.Next()}
 			*earlier = append(*earlier, op)
 		case n < 400:
-			op.Options = &quipu.Options{ID: quipu.RequestID{Key: fmt.Sprint(s.intn(50))}}
+			op.Options = &store.Options{ID: store.RequestID{Key: fmt.Sprint(s.intn(50))}}
 		case n < 500 && len(*earlier) > 0:
 			op = (*earlier)[s.intn(len(*earlier))] // a client's retry
 		}
@@ -226,7 +226,7 @@ func (s *simulation) write(incarnation [16]byte) {
 		}
 	}
 	retry(func(ctx context.Context, o *Shard) error { return o.Begin(ctx, fmt.Sprint(incarnation), incarnation) })
-	ids, earlier := quipu.NewIDSource(time.Now), []quipu.Op(nil)
+	ids, earlier := store.NewIDSource(time.Now), []store.Op(nil)
 	for sequence := uint64(1); sequence <= batchesPerSender; sequence++ {
 		b, status := s.randomBatch(ids, &earlier), store.ApplyStatus(0)
 		minRevision := s.observe(0)
@@ -261,7 +261,7 @@ func (s *simulation) readUntilDone() {
 
 func (s *simulation) read(o *Shard) {
 	seen := observation{minRevision: s.observe(0)}
-	op := s.randomOp(quipu.KindStat, quipu.KindHasItem)
+	op := s.randomOp(store.KindStat, store.KindHasItem)
 	if s.intn(2) == 0 {
 		req := store.ListRequest{Tenant: op.Tenant, Limit: limit.ListPage}
 		if op.Member != "" {
@@ -273,13 +273,13 @@ func (s *simulation) read(o *Shard) {
 		}
 		seen.result, seen.want = fmt.Sprint(page.Entries), func(m *model.Model) any { return fmt.Sprint(m.List(req).Entries) }
 	} else {
-		ops, results := []quipu.Op{probe, op}, make([]quipu.Result, 2)
+		ops, results := []store.Op{probe, op}, make([]store.Result, 2)
 		if o.Read(s.Context(), ops, results) != nil {
 			return
 		}
 		s.observe(results[0].Revision)
 		seen.result, seen.want = results, func(m *model.Model) any {
-			want := make([]quipu.Result, len(ops))
+			want := make([]store.Result, len(ops))
 			m.Read(0, ops, want)
 			want[0].Now, want[1].Now = results[0].Now, results[1].Now
 			return want

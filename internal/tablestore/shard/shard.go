@@ -24,7 +24,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/background"
 	"github.com/quipudb/quipu/internal/ledger"
 	"github.com/quipudb/quipu/internal/limit"
@@ -213,7 +213,7 @@ func read[T any](ctx context.Context, s *Shard, do func(ctx context.Context, now
 }
 
 // Read is store.Reader.Read for this shard.
-func (s *Shard) Read(ctx context.Context, ops []quipu.Op, results []quipu.Result) error {
+func (s *Shard) Read(ctx context.Context, ops []store.Op, results []store.Result) error {
 	for i := range ops {
 		if !ops[i].Kind.IsRead() {
 			return quipu.Invalid("op", "%v is not a read", ops[i].Kind)

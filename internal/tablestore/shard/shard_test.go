@@ -12,7 +12,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/ledger"
 	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/store"
@@ -109,11 +109,11 @@ func (f *fixture) expectError(err, want error) {
 	}
 }
 
-func add(name string, delta int64) quipu.Op {
-	return quipu.Op{Kind: quipu.KindAdd, Tenant: "t", Name: name, Value: quipu.Int(delta)}
+func add(name string, delta int64) store.Op {
+	return store.Op{Kind: store.KindAdd, Tenant: "t", Name: name, Value: quipu.Int(delta)}
 }
 
-func batchOf(ops ...quipu.Op) *store.Batch {
+func batchOf(ops ...store.Op) *store.Batch {
 	b := new(store.Batch)
 	for i := range ops {
 		b.Add(&ops[i], store.Hash(ops[i].Tenant, ops[i].Name), true /* coalesce */)
@@ -122,7 +122,7 @@ func batchOf(ops ...quipu.Op) *store.Batch {
 }
 
 // entry returns the sender's next batch.
-func (f *fixture) entry(ops ...quipu.Op) []byte {
+func (f *fixture) entry(ops ...store.Op) []byte {
 	f.sequence++
 	return encodeBatch(testIncarnation, f.sequence, batchOf(ops...))
 }
@@ -136,15 +136,15 @@ func (f *fixture) expectStatus(o *owner, entry []byte, want store.ApplyStatus) [
 	return results
 }
 
-func (f *fixture) write(o *owner, ops ...quipu.Op) {
+func (f *fixture) write(o *owner, ops ...store.Op) {
 	f.Helper()
 	f.expectStatus(o, f.entry(ops...), store.Applied)
 }
 
 func (o *owner) get(ctx context.Context, name string) (int64, error) {
-	results := make([]quipu.Result, 1)
-	err := o.Read(ctx, []quipu.Op{{Kind: quipu.KindGet, Tenant: "t", Name: name}}, results)
-	return results[0].Value.Whole, err
+	results := make([]store.Result, 1)
+	err := o.Read(ctx, []store.Op{{Kind: store.KindGet, Tenant: "t", Name: name}}, results)
+	return results[0].Value.Floor(), err
 }
 
 func (f *fixture) expectValue(o *owner, name string, want int64) {
@@ -247,7 +247,7 @@ func TestRejectionsHaveNoEffect(t *testing.T) {
 		f.expectError(<-f.startApply(o, entry), ErrNotApplied)
 		o.badClock.Store(false)
 
-		var large []quipu.Op
+		var large []store.Op
 		for i := range MaxBatchBytes / quipu.MaxNameBytes {
 			large = append(large, add(fmt.Sprintf("%0*d", quipu.MaxNameBytes, i), 1))
 		}
@@ -256,7 +256,7 @@ func TestRejectionsHaveNoEffect(t *testing.T) {
 		} {
 			f.expectError(<-f.startApply(o, invalid), ErrNotApplied)
 		}
-		if o.Read(f.Context(), []quipu.Op{add("c", 1)}, make([]quipu.Result, 1)) == nil {
+		if o.Read(f.Context(), []store.Op{add("c", 1)}, make([]store.Result, 1)) == nil {
 			f.Error("Read accepted a write")
 		}
 
@@ -274,7 +274,7 @@ func TestLargestBatches(t *testing.T) {
 			incarnation, b := [16]byte{2, sender}, new(store.Batch)
 			f.expectError(o.Begin(f.Context(), fmt.Sprint(sender), incarnation), nil)
 			op := add(strings.Repeat("n", quipu.MaxNameBytes), 1)
-			op.Options = &quipu.Options{ID: quipu.RequestID{Key: "key"}, Expiry: quipu.Expiry{Mode: quipu.ExpirySet, Ms: 1e6}}
+			op.Options = &store.Options{ID: store.RequestID{Key: "key"}, Expiry: store.Expiry{Mode: store.ExpirySet, Ms: 1e6}}
 			for i := 0; b.Bytes < MaxBatchBytes-2048; i++ {
 				op.Tenant = fmt.Sprintf("%d-%0500d", sender, i)
 				b.Add(&op, store.Hash(op.Tenant, op.Name), false /* coalesce */)
@@ -297,7 +297,7 @@ func TestLargestBatches(t *testing.T) {
 type longReplies struct{}
 
 func (longReplies) Evaluate(dst []byte, _ string, _ *store.Call, tx store.Tx) ([]byte, bool) {
-	tx.Do([]quipu.Op{add("c", 1)}, false /* allOrNothing */, make([]quipu.Result, 1))
+	tx.Do([]store.Op{add("c", 1)}, false /* allOrNothing */, make([]store.Result, 1))
 	return append(dst, make([]byte, limit.StoredReplyBytes)...), true
 }
 
@@ -306,12 +306,12 @@ func TestRepliesFitInACommit(t *testing.T) {
 	run(t, func(f *fixture) {
 		f.cfg.Evaluator = longReplies{}
 		o := f.acquire()
-		call := storetest.Procedure{}.Op(add("c", 1).Tenant, quipu.RequestID{Key: "once"})
+		call := storetest.Procedure{}.Op(add("c", 1).Tenant, store.RequestID{Key: "once"})
 		f.write(o, call)
-		withoutID := storetest.Procedure{}.Op(call.Tenant, quipu.RequestID{})
+		withoutID := storetest.Procedure{}.Op(call.Tenant, store.RequestID{})
 		want := int64(1)
-		for _, op := range []quipu.Op{call, withoutID} {
-			calls := slices.Repeat([]quipu.Op{op}, MaxBatchBytes/store.MaxEncodedOpSize(&op))
+		for _, op := range []store.Op{call, withoutID} {
+			calls := slices.Repeat([]store.Op{op}, MaxBatchBytes/store.MaxEncodedOpSize(&op))
 			for _, r := range f.expectStatus(o, f.entry(calls...), store.Applied) {
 				if r.Code != quipu.CodeOK && r.Outcome() != quipu.NotApplied || r.Code == quipu.CodeOK && len(r.Reply) != limit.StoredReplyBytes {
 					f.Fatalf("got %v with a reply of %d bytes", r.Code, len(r.Reply))
@@ -321,7 +321,7 @@ func TestRepliesFitInACommit(t *testing.T) {
 				}
 			}
 		}
-		if got := f.expectStatus(o, f.entry(add("c", 0)), store.Applied)[0].Value.Whole; got != want || want == 1 {
+		if got := f.expectStatus(o, f.entry(add("c", 0)), store.Applied)[0].Value.Floor(); got != want || want == 1 {
 			f.Errorf("got the count %d after %d successful calls", got, want)
 		}
 	})
@@ -428,13 +428,13 @@ func TestExpiredDataIsRemovedWithoutWrites(t *testing.T) {
 	run(t, func(f *fixture) {
 		f.cfg.RequestIDRetention = time.Minute
 		o := f.acquire()
-		ids := quipu.NewIDSource(time.Now)
-		var ops []quipu.Op
+		ids := store.NewIDSource(time.Now)
+		var ops []store.Op
 		for i := range 2500 {
 			op := add(fmt.Sprint(i), 1)
-			op.Options = &quipu.Options{ID: ids.Next(), Expiry: quipu.Expiry{Mode: quipu.ExpirySet, Ms: 30_000}}
+			op.Options = &store.Options{ID: ids.Next(), Expiry: store.Expiry{Mode: store.ExpirySet, Ms: 30_000}}
 			if i%2 == 0 {
-				op.Options.ID = quipu.RequestID{Key: "key"}
+				op.Options.ID = store.RequestID{Key: "key"}
 			}
 			ops = append(ops, op)
 		}
@@ -457,7 +457,7 @@ func TestNameExpiresOnTime(t *testing.T) {
 	run(t, func(f *fixture) {
 		o := f.acquire()
 		op := add("c", 1)
-		op.Options = &quipu.Options{Expiry: quipu.Expiry{Mode: quipu.ExpirySet, Ms: 1000}}
+		op.Options = &store.Options{Expiry: store.Expiry{Mode: store.ExpirySet, Ms: 1000}}
 		f.write(o, op)
 		time.Sleep(1100 * time.Millisecond)
 		f.expectValue(o, "c", 0)
@@ -502,7 +502,7 @@ func TestIncarnationIsNotForgottenWithinACommit(t *testing.T) {
 		time.Sleep(2 * IncarnationTimeout)
 		resume := o.hold("ReadHead")
 		other := [16]byte{2}
-		call := storetest.Increment("t", "c", 1).Op("t", quipu.RequestID{})
+		call := storetest.Increment("t", "c", 1).Op("t", store.RequestID{})
 		requests := []<-chan error{
 			start(func() error { _, err := o.get(f.Context(), "c"); return err }), // blocks the committer
 			start(func() error { return o.Begin(f.Context(), "other", other) }),

@@ -10,7 +10,6 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/quipudb/quipu"
 	"github.com/quipudb/quipu/internal/store"
 	"github.com/quipudb/quipu/internal/tablestore/table"
 	"github.com/quipudb/quipu/internal/tablestore/table/tabletest"
@@ -143,7 +142,7 @@ func TestAbandonedScanKeepsNoFlushedRecords(t *testing.T) {
 		o := f.acquire()
 		f.expectValue(o, "b", 0)
 		finish := f.abandonScans(o, 1)
-		ops := make([]quipu.Op, fillerNames)
+		ops := make([]store.Op, fillerNames)
 		for i := range ops {
 			ops[i] = add("a"+fillerName(i), 1)
 		}

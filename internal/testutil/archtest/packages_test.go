@@ -17,11 +17,13 @@ const module = "github.com/quipudb/quipu"
 
 // layers lists the product's components from the bottom up. A component is a directory and its
 // subdirectories, except those listed separately. It may import only its own packages and those of
-// lower layers. Every component may import the root package.
+// lower layers.
 var layers = [][]string{
-	{"internal/naming", "internal/payload"}, // the root package imports these
-	{"internal/limit", "internal/reload", "internal/reuse", "internal/timeline", "internal/wire"},
-	{"client", "internal/auth", "internal/background", "internal/network", "internal/store"},
+	{"clients/go"},
+	{"internal/naming", "internal/reload", "internal/reuse", "internal/timeline"},
+	{"internal/store"},
+	{"internal/limit", "internal/wire"},
+	{"internal/auth", "internal/background", "internal/network"},
 	{"internal/balancer", "internal/lease", "internal/ledger", "internal/pool"},
 	{"internal/metering"},
 	{"internal/api", "internal/raftstore", "internal/tablestore"},

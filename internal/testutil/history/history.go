@@ -21,7 +21,8 @@ import (
 
 	"github.com/anishathalye/porcupine"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
+	"github.com/quipudb/quipu/internal/store"
 )
 
 // Recorder collects the calls of many clients. It is safe for concurrent use.
@@ -36,14 +37,14 @@ type Recorder struct {
 type Call struct {
 	recorder   *Recorder
 	client     int
-	op         quipu.Op
+	op         store.Op
 	invokedAt  int64
 	returnedAt int64 // 0 until Return
-	result     quipu.Result
+	result     store.Result
 }
 
 // Invoke records that the client is about to send the operation.
-func (r *Recorder) Invoke(client int, op quipu.Op) *Call {
+func (r *Recorder) Invoke(client int, op store.Op) *Call {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.clock++
@@ -54,7 +55,7 @@ func (r *Recorder) Invoke(client int, op quipu.Op) *Call {
 
 // Return records the call's result. It may be called at most once. A call that never returns has an
 // unknown outcome.
-func (c *Call) Return(result quipu.Result) {
+func (c *Call) Return(result store.Result) {
 	r := c.recorder
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -92,14 +93,14 @@ func (r *Recorder) SumBounds(name string) (lower, upper int64) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for _, c := range r.calls {
-		if c.op.Name != name || c.op.Kind != quipu.KindAdd {
+		if c.op.Name != name || c.op.Kind != store.KindAdd {
 			continue
 		}
 		switch c.outcome() {
 		case quipu.Applied:
-			lower, upper = lower+c.op.Value.Whole, upper+c.op.Value.Whole
+			lower, upper = lower+c.op.Value.Floor(), upper+c.op.Value.Floor()
 		case quipu.Unknown:
-			lower, upper = lower+min(c.op.Value.Whole, 0), upper+max(c.op.Value.Whole, 0)
+			lower, upper = lower+min(c.op.Value.Floor(), 0), upper+max(c.op.Value.Floor(), 0)
 		}
 	}
 	return lower, upper
@@ -123,14 +124,14 @@ func (r *Recorder) Check(timeout time.Duration) error {
 		o := porcupine.Operation{ClientId: c.client, Input: c.op, Call: c.invokedAt, Output: c.result, Return: c.returnedAt}
 		switch c.outcome() {
 		case quipu.Unknown:
-			o.Output, o.Return = quipu.Result{Code: quipu.CodeUnknown}, math.MaxInt64
+			o.Output, o.Return = store.Result{Code: quipu.CodeUnknown}, math.MaxInt64
 		case quipu.NotApplied:
 			if c.result.Code.Retryable() {
 				continue
 			}
 		}
 		name := c.op.Name
-		if c.op.Kind.Accepts(quipu.ArgField) {
+		if c.op.Kind.Accepts(store.ArgField) {
 			name += ", field " + c.op.Member
 		}
 		byName[name] = append(byName[name], o)
@@ -153,7 +154,7 @@ func formatOps(ops []porcupine.Operation) string {
 	var b strings.Builder
 	slices.SortFunc(ops, func(a, b porcupine.Operation) int { return int(a.Call - b.Call) })
 	for _, o := range ops {
-		in, out := o.Input.(quipu.Op), o.Output.(quipu.Result)
+		in, out := o.Input.(store.Op), o.Output.(store.Result)
 		fmt.Fprintf(&b, "%6d to %6d  client %d: %v %s %v -> %v, value %v, existed %v\n",
 			o.Call, o.Return, o.ClientId, in.Kind, in.Member, in.Value, out.Code, out.Value, out.MemberExisted)
 	}
@@ -163,7 +164,7 @@ func formatOps(ops []porcupine.Operation) string {
 // state is the state of one counter or item set. The zero value means that it does not exist.
 // Porcupine compares states with ==.
 type state struct {
-	kind  quipu.NameKind
+	kind  store.NameKind
 	value quipu.Decimal
 	items string // sorted and newline-terminated
 }
@@ -172,7 +173,7 @@ type state struct {
 var specification = porcupine.Model{
 	Init: func() any { return state{} },
 	Step: func(s, input, output any) (bool, any) {
-		op, got := input.(quipu.Op), output.(quipu.Result)
+		op, got := input.(store.Op), output.(store.Result)
 		after, want := step(s.(state), &op)
 		switch {
 		case got.Code == quipu.CodeUnknown:
@@ -188,84 +189,84 @@ var specification = porcupine.Model{
 
 // step applies op to s according to docs/reference/semantics.md. It computes only the result's Code,
 // Value and MemberExisted. It does not model request IDs, expiry, overflow, or preconditions except that of KindAddItem.
-func step(s state, op *quipu.Op) (state, quipu.Result) {
-	if op.Kind.Accepts(quipu.ArgField) {
+func step(s state, op *store.Op) (state, store.Result) {
+	if op.Kind.Accepts(store.ArgField) {
 		return stepField(s, *op)
 	}
-	requiredKind := quipu.KindCounter
+	requiredKind := store.KindCounter
 	switch op.Kind {
-	case quipu.KindCount, quipu.KindHasItem, quipu.KindAddItem, quipu.KindRemoveItem:
-		requiredKind = quipu.KindItems
-	case quipu.KindDelete:
+	case store.KindCount, store.KindHasItem, store.KindAddItem, store.KindRemoveItem:
+		requiredKind = store.KindItems
+	case store.KindDelete:
 		requiredKind = s.kind
 	}
-	if s.kind != quipu.KindNone && s.kind != requiredKind {
-		return s, quipu.Result{Code: quipu.CodeWrongKind}
+	if s.kind != store.KindNone && s.kind != requiredKind {
+		return s, store.Result{Code: quipu.CodeWrongKind}
 	}
 	line := op.Member + "\n"
 	has := strings.Contains("\n"+s.items, "\n"+line)
 	switch op.Kind {
-	case quipu.KindGet:
+	case store.KindGet:
 		return s, s.result()
-	case quipu.KindCount:
-		return s, quipu.Result{Value: quipu.Int(s.count())}
-	case quipu.KindHasItem:
-		return s, quipu.Result{Value: quipu.Int(s.count()), MemberExisted: has}
-	case quipu.KindAdd:
+	case store.KindCount:
+		return s, store.Result{Value: quipu.Int(s.count())}
+	case store.KindHasItem:
+		return s, store.Result{Value: quipu.Int(s.count()), MemberExisted: has}
+	case store.KindAdd:
 		if op.IntegerOnly && !s.value.IsInteger() {
-			return s, quipu.Result{Code: quipu.CodeNotInteger}
+			return s, store.Result{Code: quipu.CodeNotInteger}
 		}
 		sum, _ := s.value.Add(op.Value)
 		if o := op.Options; o != nil && (o.Upper != nil && sum.Cmp(*o.Upper) > 0 || o.Lower != nil && sum.Cmp(*o.Lower) < 0) {
-			return s, quipu.Result{Code: quipu.CodeOutOfBounds}
+			return s, store.Result{Code: quipu.CodeOutOfBounds}
 		}
-		s = state{kind: quipu.KindCounter, value: sum}
+		s = state{kind: store.KindCounter, value: sum}
 		return s, s.result()
-	case quipu.KindSet:
-		s = state{kind: quipu.KindCounter, value: op.Value}
+	case store.KindSet:
+		s = state{kind: store.KindCounter, value: op.Value}
 		return s, s.result()
-	case quipu.KindReset:
+	case store.KindReset:
 		s.value = quipu.Decimal{}
-		return s, quipu.Result{}
-	case quipu.KindDelete:
-		return state{}, quipu.Result{}
-	case quipu.KindAddItem:
-		if has && op.Options != nil && op.Options.If.Kind == quipu.IfItemAbsent {
-			return s, quipu.Result{Code: quipu.CodePrecondition}
+		return s, store.Result{}
+	case store.KindDelete:
+		return state{}, store.Result{}
+	case store.KindAddItem:
+		if has && op.Options != nil && op.Options.If.Kind == store.IfItemAbsent {
+			return s, store.Result{Code: quipu.CodePrecondition}
 		}
 		if !has {
-			s.kind, s.items = quipu.KindItems, insertLine(s.items, line)
+			s.kind, s.items = store.KindItems, insertLine(s.items, line)
 		}
-		return s, quipu.Result{Value: quipu.Int(s.count()), MemberExisted: has}
-	case quipu.KindRemoveItem:
+		return s, store.Result{Value: quipu.Int(s.count()), MemberExisted: has}
+	case store.KindRemoveItem:
 		if has {
 			s.items = removeLine(s.items, line)
 			if s.items == "" { // an empty set does not exist
 				s = state{}
 			}
 		}
-		return s, quipu.Result{Value: quipu.Int(s.count()), MemberExisted: has}
+		return s, store.Result{Value: quipu.Int(s.count()), MemberExisted: has}
 	default:
 		panic(fmt.Sprintf("history: unsupported operation %v", op.Kind))
 	}
 }
 
 // stepField treats a field as a counter of its own. It assumes that only field operations use the name of the hash.
-func stepField(s state, op quipu.Op) (state, quipu.Result) {
-	existed := s.kind != quipu.KindNone
+func stepField(s state, op store.Op) (state, store.Result) {
+	existed := s.kind != store.KindNone
 	op.Kind = counterKinds[op.Kind]
 	s, result := step(s, &op)
 	result.MemberExisted = existed
 	return s, result
 }
 
-var counterKinds = map[quipu.Kind]quipu.Kind{
-	quipu.KindGetField: quipu.KindGet, quipu.KindAddField: quipu.KindAdd,
-	quipu.KindSetField: quipu.KindSet, quipu.KindRemoveField: quipu.KindDelete,
+var counterKinds = map[store.Kind]store.Kind{
+	store.KindGetField: store.KindGet, store.KindAddField: store.KindAdd,
+	store.KindSetField: store.KindSet, store.KindRemoveField: store.KindDelete,
 }
 
-func (s state) result() quipu.Result {
-	return quipu.Result{Value: s.value}
+func (s state) result() store.Result {
+	return store.Result{Value: s.value}
 }
 
 func (s state) count() int64 { return int64(strings.Count(s.items, "\n")) }

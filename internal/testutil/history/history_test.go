@@ -4,35 +4,36 @@ import (
 	"testing"
 	"time"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
+	"github.com/quipudb/quipu/internal/store"
 )
 
 const checkTimeout = 20 * time.Second
 
-func add(name string, delta int64) quipu.Op {
-	return quipu.Op{Kind: quipu.KindAdd, Tenant: quipu.DefaultTenant, Name: name, Value: quipu.Int(delta)}
+func add(name string, delta int64) store.Op {
+	return store.Op{Kind: store.KindAdd, Tenant: quipu.DefaultTenant, Name: name, Value: quipu.Int(delta)}
 }
 
-func get(name string) quipu.Op {
-	return quipu.Op{Kind: quipu.KindGet, Tenant: quipu.DefaultTenant, Name: name}
+func get(name string) store.Op {
+	return store.Op{Kind: store.KindGet, Tenant: quipu.DefaultTenant, Name: name}
 }
 
-func item(kind quipu.Kind, id string) quipu.Op {
-	return quipu.Op{Kind: kind, Tenant: quipu.DefaultTenant, Name: "s", Member: id}
+func item(kind store.Kind, id string) store.Op {
+	return store.Op{Kind: kind, Tenant: quipu.DefaultTenant, Name: "s", Member: id}
 }
 
-func returns(value int64) quipu.Result { return quipu.Result{Value: quipu.Int(value)} }
+func returns(value int64) store.Result { return store.Result{Value: quipu.Int(value)} }
 
-func found(value int64) quipu.Result {
-	return quipu.Result{Value: quipu.Int(value), MemberExisted: true}
+func found(value int64) store.Result {
+	return store.Result{Value: quipu.Int(value), MemberExisted: true}
 }
 
 // event is one call in a hand-written history. begin and end are logical times. If end is 0, the call
 // never returns.
 type event struct {
 	begin, end int
-	op         quipu.Op
-	result     quipu.Result
+	op         store.Op
+	result     store.Result
 }
 
 func record(events []event) *Recorder {
@@ -60,11 +61,11 @@ func record(events []event) *Recorder {
 // TestCheck checks that Check accepts linearizable histories and rejects anomalies such as lost or
 // duplicated increments.
 func TestCheck(t *testing.T) {
-	unknown := quipu.Result{Code: quipu.CodeUnknown}
-	busy := quipu.Result{Code: quipu.CodeBusy}
-	inc, read, addItem := add("c", 1), get("c"), item(quipu.KindAddItem, "i")
+	unknown := store.Result{Code: quipu.CodeUnknown}
+	busy := store.Result{Code: quipu.CodeBusy}
+	inc, read, addItem := add("c", 1), get("c"), item(store.KindAddItem, "i")
 	bounded := add("c", 1)
-	bounded.Options = &quipu.Options{Upper: new(quipu.Int(1))}
+	bounded.Options = &store.Options{Upper: new(quipu.Int(1))}
 	for _, c := range []struct {
 		name         string
 		events       []event
@@ -88,15 +89,15 @@ func TestCheck(t *testing.T) {
 		{"rejected add has no effect", []event{{1, 2, inc, busy}, {3, 4, read, returns(0)}}, true},
 		{"rejected add has an effect", []event{{1, 2, inc, busy}, {3, 4, read, returns(1)}}, false},
 		{"bound enforced", []event{
-			{1, 2, bounded, returns(1)}, {3, 4, bounded, quipu.Result{Code: quipu.CodeOutOfBounds, Value: quipu.Int(1)}},
+			{1, 2, bounded, returns(1)}, {3, 4, bounded, store.Result{Code: quipu.CodeOutOfBounds, Value: quipu.Int(1)}},
 		}, true},
 		{"bound exceeded", []event{{1, 2, bounded, returns(1)}, {3, 4, bounded, returns(2)}}, false},
-		{"rejected below the bound", []event{{1, 2, bounded, quipu.Result{Code: quipu.CodeOutOfBounds}}}, false},
+		{"rejected below the bound", []event{{1, 2, bounded, store.Result{Code: quipu.CodeOutOfBounds}}}, false},
 		{"item added twice and removed", []event{
-			{1, 2, addItem, returns(1)}, {3, 4, addItem, found(1)}, {5, 6, item(quipu.KindRemoveItem, "i"), found(0)},
+			{1, 2, addItem, returns(1)}, {3, 4, addItem, found(1)}, {5, 6, item(store.KindRemoveItem, "i"), found(0)},
 		}, true},
 		{"item reported as new twice", []event{{1, 4, addItem, returns(1)}, {2, 3, addItem, returns(1)}}, false},
-		{"lost item", []event{{1, 2, addItem, returns(1)}, {3, 4, item(quipu.KindCount, ""), returns(0)}}, false},
+		{"lost item", []event{{1, 2, addItem, returns(1)}, {3, 4, item(store.KindCount, ""), returns(0)}}, false},
 		{"counters are independent", []event{{1, 2, inc, returns(1)}, {3, 4, add("d", 1), returns(1)}}, true},
 	} {
 		t.Run(c.name, func(t *testing.T) {
@@ -111,8 +112,8 @@ func TestCheck(t *testing.T) {
 // not.
 func TestCheckSum(t *testing.T) {
 	r := record([]event{
-		{1, 2, add("c", 5), returns(5)}, {3, 0, add("c", 2), quipu.Result{}}, {4, 0, add("c", -1), quipu.Result{}},
-		{5, 6, add("c", 100), quipu.Result{Code: quipu.CodeBusy}}, {7, 8, add("d", 7), returns(7)},
+		{1, 2, add("c", 5), returns(5)}, {3, 0, add("c", 2), store.Result{}}, {4, 0, add("c", -1), store.Result{}},
+		{5, 6, add("c", 100), store.Result{Code: quipu.CodeBusy}}, {7, 8, add("d", 7), returns(7)},
 	})
 	for value, valid := range map[int64]bool{3: false, 4: true, 5: true, 7: true, 8: false} {
 		if err := r.CheckSum("c", value); (err == nil) != valid {

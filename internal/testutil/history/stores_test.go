@@ -10,7 +10,7 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/pool"
 	"github.com/quipudb/quipu/internal/raftstore"
 	"github.com/quipudb/quipu/internal/raftstore/wal"
@@ -83,13 +83,13 @@ func checkLinearizable(t *testing.T, s store.Store) {
 		t.Fatal(err)
 	}
 	for round := range rounds {
-		results := make([]quipu.Result, 1)
+		results := make([]store.Result, 1)
 		name := fmt.Sprint("sum", round)
-		ops := []quipu.Op{{Kind: quipu.KindGet, Tenant: quipu.DefaultTenant, Name: name}}
+		ops := []store.Op{{Kind: store.KindGet, Tenant: quipu.DefaultTenant, Name: name}}
 		if err := p.Read(context.Background(), ops, results); err != nil {
 			t.Fatal(err)
 		}
-		if err := r.CheckSum(name, results[0].Value.Whole); err != nil {
+		if err := r.CheckSum(name, results[0].Value.Floor()); err != nil {
 			t.Error(err)
 		}
 	}
@@ -97,42 +97,42 @@ func checkLinearizable(t *testing.T, s store.Store) {
 
 // runRandomOp executes and records one random operation.
 func runRandomOp(p *pool.Pool, r *history.Recorder, rng *rand.Rand, round, client int) {
-	op := quipu.Op{Tenant: quipu.DefaultTenant, Name: fmt.Sprint("sum", round), Kind: quipu.KindAdd, Value: quipu.Int(int64(1 + rng.IntN(3)))}
+	op := store.Op{Tenant: quipu.DefaultTenant, Name: fmt.Sprint("sum", round), Kind: store.KindAdd, Value: quipu.Int(int64(1 + rng.IntN(3)))}
 	switch n := rng.IntN(20); {
 	case n < 4: // keep the add
 	case n < 6:
-		op.Kind, op.Value = quipu.KindGet, quipu.Int(0)
+		op.Kind, op.Value = store.KindGet, quipu.Int(0)
 	default:
 		// CheckSum requires that only adds change the "sum" counter, so use other names.
 		op.Name, op.Value = fmt.Sprint("c", rng.IntN(2), " ", round), quipu.Int(1)
 		switch n {
 		case 6, 7, 8: // keep the add
 		case 9:
-			op.Options = &quipu.Options{Upper: new(quipu.Int(3))}
+			op.Options = &store.Options{Upper: new(quipu.Int(3))}
 		case 10:
-			op.Kind, op.Value = quipu.KindSet, quipu.Int(int64(rng.IntN(3)))
+			op.Kind, op.Value = store.KindSet, quipu.Int(int64(rng.IntN(3)))
 		case 11:
-			op.Kind, op.Value = quipu.KindReset, quipu.Int(0)
+			op.Kind, op.Value = store.KindReset, quipu.Int(0)
 		case 12:
-			op.Kind, op.Value = quipu.KindDelete, quipu.Int(0)
+			op.Kind, op.Value = store.KindDelete, quipu.Int(0)
 		case 13, 14, 15:
-			op.Kind, op.Value = quipu.KindGet, quipu.Int(0)
+			op.Kind, op.Value = store.KindGet, quipu.Int(0)
 		default:
 			op.Name, op.Value, op.Member = fmt.Sprint("s", round), quipu.Int(0), fmt.Sprint("i", rng.IntN(3))
-			op.Kind = []quipu.Kind{quipu.KindAddItem, quipu.KindRemoveItem, quipu.KindHasItem, quipu.KindCount}[n-16]
-			if op.Kind == quipu.KindCount {
+			op.Kind = []store.Kind{store.KindAddItem, store.KindRemoveItem, store.KindHasItem, store.KindCount}[n-16]
+			if op.Kind == store.KindCount {
 				op.Member = ""
 			}
 		}
 	}
-	results := make([]quipu.Result, 1)
+	results := make([]store.Result, 1)
 	call := r.Invoke(client, op)
 	if op.Kind.IsRead() && rng.IntN(2) == 0 {
-		if err := p.Read(context.Background(), []quipu.Op{op}, results); err != nil {
+		if err := p.Read(context.Background(), []store.Op{op}, results); err != nil {
 			panic(err) // no faults are injected into reads
 		}
 	} else {
-		p.Do(context.Background(), []quipu.Op{op}, nil, results)
+		p.Do(context.Background(), []store.Op{op}, nil, results)
 	}
 	call.Return(results[0])
 }

@@ -7,7 +7,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/ledger/model"
 	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/store"
@@ -123,13 +123,13 @@ func (s *Store) Apply(incarnation [16]byte, sequence uint64, b *store.Batch) sto
 }
 
 // Resident implements store.Store.
-func (s *Store) Resident([]quipu.Op, []uint64, []uint32) bool { return true }
+func (s *Store) Resident([]store.Op, []uint64, []uint32) bool { return true }
 
 // Load implements store.Store.
-func (s *Store) Load(context.Context, []quipu.Op) error { return nil }
+func (s *Store) Load(context.Context, []store.Op) error { return nil }
 
 // TryRead implements store.Store.
-func (s *Store) TryRead(ops []quipu.Op, results []quipu.Result) bool {
+func (s *Store) TryRead(ops []store.Op, results []store.Result) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.sweep()
@@ -138,7 +138,7 @@ func (s *Store) TryRead(ops []quipu.Op, results []quipu.Result) bool {
 }
 
 // Read implements store.Store.
-func (s *Store) Read(_ context.Context, ops []quipu.Op, results []quipu.Result) error {
+func (s *Store) Read(_ context.Context, ops []store.Op, results []store.Result) error {
 	s.TryRead(ops, results)
 	return nil
 }

@@ -2,8 +2,8 @@
 package nextrelease
 
 import (
-	"github.com/quipudb/quipu"
 	"github.com/quipudb/quipu/internal/ledger"
+	"github.com/quipudb/quipu/internal/store"
 )
 
 // Enable makes this process support one more ledger version, and treat adds to the fields of hashes as a feature of that
@@ -11,8 +11,8 @@ import (
 func Enable() (disable func()) {
 	current, required := ledger.MaxVersion, ledger.RequiredVersion
 	ledger.MaxVersion = current + 1
-	ledger.RequiredVersion = func(op *quipu.Op) uint64 {
-		if op.Kind == quipu.KindAddField {
+	ledger.RequiredVersion = func(op *store.Op) uint64 {
+		if op.Kind == store.KindAddField {
 			return current + 1
 		}
 		return required(op)

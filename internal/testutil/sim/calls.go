@@ -5,7 +5,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/pool"
 	"github.com/quipudb/quipu/internal/raftstore"
 	"github.com/quipudb/quipu/internal/store"
@@ -17,20 +17,20 @@ import (
 // saw an outdated value is not linearizable.
 func (s *Sim) exerciseCalls(client int, next func()) {
 	const requests = 2
-	add := quipu.Op{Kind: quipu.KindAdd, Tenant: quipu.DefaultTenant, Name: fmt.Sprint("called-", int(s.now/time.Second)), Value: quipu.Int(1)}
+	add := store.Op{Kind: store.KindAdd, Tenant: quipu.DefaultTenant, Name: fmt.Sprint("called-", int(s.now/time.Second)), Value: quipu.Int(1)}
 	pending := requests
 	for range requests {
-		r := &request{sim: s, client: client, hasIDs: s.chance(70), ops: []quipu.Op{add}}
-		var id quipu.RequestID
+		r := &request{sim: s, client: client, hasIDs: s.chance(70), ops: []store.Op{add}}
+		var id store.RequestID
 		if r.hasIDs {
 			id = s.newRequestID()
-			r.ops[0].Options = &quipu.Options{ID: id}
+			r.ops[0].Options = &store.Options{ID: id}
 		}
 		if s.chance(60) {
-			r.ops[0] = storetest.Increment(add.Tenant, add.Name, add.Value.Whole).Op(add.Tenant, id)
+			r.ops[0] = storetest.Increment(add.Tenant, add.Name, add.Value.Floor()).Op(add.Tenant, id)
 		}
 		call := s.clients.linearizable.Invoke(client, add)
-		s.startRequest(r, func(results []quipu.Result) {
+		s.startRequest(r, func(results []store.Result) {
 			call.Return(results[0])
 			if pending--; pending == 0 {
 				next()
@@ -40,13 +40,15 @@ func (s *Sim) exerciseCalls(client int, next func()) {
 }
 
 // resultsOf returns the results of a submission. A call's result gets the value in its reply.
-func (s *Sim) resultsOf(sub *pool.Submission) []quipu.Result {
+func (s *Sim) resultsOf(sub *pool.Submission) []store.Result {
 	results := slices.Clone(sub.Results)
 	for i := range results {
 		if sub.Ops[i].Kind == store.KindCall && results[i].Code == quipu.CodeOK {
-			if _, err := fmt.Sscan(sub.Reply(i), &results[i].Value.Whole); err != nil {
+			var value int64
+			if _, err := fmt.Sscan(sub.Reply(i), &value); err != nil {
 				s.fail("call on %s: got the reply %q, want a value", sub.Ops[i].Name, sub.Reply(i))
 			}
+			results[i].Value = quipu.Int(value)
 		}
 	}
 	return results

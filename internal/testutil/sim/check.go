@@ -6,8 +6,9 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/raftstore"
+	"github.com/quipudb/quipu/internal/store"
 )
 
 // check validates the client history and the nodes' final state. It kills the nodes in order to verify
@@ -27,14 +28,14 @@ func (s *Sim) check() error {
 		}
 		errs = append(errs, n.checkNameLimit(), n.checkEvents(s.clients.eventSum))
 		for i, name := range s.clients.hotNames {
-			results := make([]quipu.Result, 1)
+			results := make([]store.Result, 1)
 			reader, _ := n.proc.store.Stale()
-			get := []quipu.Op{{Kind: quipu.KindGet, Tenant: quipu.DefaultTenant, Name: name}}
+			get := []store.Op{{Kind: store.KindGet, Tenant: quipu.DefaultTenant, Name: name}}
 			if err := reader.Read(context.Background(), get, results); err != nil {
 				errorf("read from %s: %v", n.name, err)
 				continue
 			}
-			if err := s.clients.sums.CheckSum(name, results[0].Value.Whole); err != nil {
+			if err := s.clients.sums.CheckSum(name, results[0].Value.Floor()); err != nil {
 				errorf("%s: %v", n.name, err)
 			}
 			if lo, hi := s.clients.sums.SumBounds(name); i < exactCounters && lo != hi && s.cfg.Store.RequestIDRetention == 0 {
@@ -61,11 +62,11 @@ func (s *Sim) check() error {
 // must be right.
 func (s *Sim) checkStopped() error {
 	for _, name := range s.clients.hotNames {
-		get := &request{sim: s, readOnly: true, ops: []quipu.Op{{Kind: quipu.KindGet, Tenant: quipu.DefaultTenant, Name: name}}}
+		get := &request{sim: s, readOnly: true, ops: []store.Op{{Kind: store.KindGet, Tenant: quipu.DefaultTenant, Name: name}}}
 		lowest, _ := s.clients.sums.SumBounds(name)
-		s.startRequest(get, func(results []quipu.Result) {
-			if _, highest := s.clients.sums.SumBounds(name); results[0].Value.Whole < lowest || results[0].Value.Whole > highest {
-				s.fail("counter %s: got %d, want %d to %d", name, results[0].Value.Whole, lowest, highest)
+		s.startRequest(get, func(results []store.Result) {
+			if _, highest := s.clients.sums.SumBounds(name); results[0].Value.Floor() < lowest || results[0].Value.Floor() > highest {
+				s.fail("counter %s: got %d, want %d to %d", name, results[0].Value.Floor(), lowest, highest)
 			}
 		})
 	}

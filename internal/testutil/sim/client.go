@@ -9,7 +9,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/naming"
 	"github.com/quipudb/quipu/internal/pool"
@@ -43,7 +43,7 @@ func (c *clients) counts() (applied, notApplied, unknown int) {
 type request struct {
 	sim          *Sim
 	client       int
-	ops          []quipu.Op
+	ops          []store.Op
 	groups       []store.Group
 	start        time.Duration
 	hasIDs       bool // the operations have request IDs, so an unknown outcome can be retried
@@ -52,7 +52,7 @@ type request struct {
 	maybeApplied bool // an earlier attempt had an unknown outcome
 	tries        int
 	target       *node // nil selects a random node for each attempt
-	done         func(results []quipu.Result)
+	done         func(results []store.Result)
 }
 
 // attempt is one try of a request on one node.
@@ -62,7 +62,7 @@ type attempt struct {
 	proc     *process
 	deadline time.Duration
 	finished bool
-	done     func(results []quipu.Result)
+	done     func(results []store.Result)
 }
 
 func sortedAttempts(set map[*attempt]struct{}) []*attempt {
@@ -108,18 +108,18 @@ func (s *Sim) runClient(client int, thinkTime time.Duration) {
 }
 
 // newRequestID returns a unique request ID. Most are UUIDv7s, which contain a timestamp.
-func (s *Sim) newRequestID() quipu.RequestID {
+func (s *Sim) newRequestID() store.RequestID {
 	s.clients.lastID++
 	// Use opaque keys only with the default retention. With a short retention, the cluster could
 	// forget a key and apply its retry a second time.
 	if s.cfg.Store.RequestIDRetention == 0 && s.chance(20) {
-		return quipu.RequestID{Key: fmt.Sprint("key-", s.clients.lastID)}
+		return store.RequestID{Key: fmt.Sprint("key-", s.clients.lastID)}
 	}
 	var b [16]byte
 	ms := uint64(runStartTime.Add(s.now).UnixMilli())
 	binary.BigEndian.PutUint64(b[:], ms<<16|7<<12)            // timestamp, version 7
 	binary.BigEndian.PutUint64(b[8:], 2<<62|s.clients.lastID) // variant 2
-	return quipu.RequestID{Key: string(b[:]), IsUUIDv7: true}
+	return store.RequestID{Key: string(b[:]), IsUUIDv7: true}
 }
 
 // There are hotCounters hot counters. The first exactCounters of them receive only adds with request
@@ -139,14 +139,14 @@ func (s *Sim) addToHotCounters(client int, next func()) {
 		if !r.hasIDs {
 			name = c.hotNames[exactCounters+s.rng.IntN(hotCounters-exactCounters)]
 		}
-		op := quipu.Op{Kind: quipu.KindAdd, Tenant: quipu.DefaultTenant, Name: name, Value: quipu.Int(int64(1 + s.rng.IntN(9)))}
+		op := store.Op{Kind: store.KindAdd, Tenant: quipu.DefaultTenant, Name: name, Value: quipu.Int(int64(1 + s.rng.IntN(9)))}
 		calls = append(calls, c.sums.Invoke(client, op))
 		if r.hasIDs {
-			op.Options = &quipu.Options{ID: s.newRequestID()}
+			op.Options = &store.Options{ID: s.newRequestID()}
 		}
 		r.ops = append(r.ops, op)
 	}
-	s.startRequest(r, func(results []quipu.Result) {
+	s.startRequest(r, func(results []store.Result) {
 		for i, call := range calls {
 			call.Return(results[i])
 		}
@@ -159,50 +159,50 @@ func (s *Sim) addToHotCounters(client int, next func()) {
 func (s *Sim) randomOp(client int, next func()) {
 	c := &s.clients
 	round := int(s.now / (1500 * time.Millisecond))
-	op := quipu.Op{Tenant: quipu.DefaultTenant, Name: fmt.Sprint("c", s.rng.IntN(3), "-", round), Kind: quipu.KindAdd, Value: quipu.Int(1)}
+	op := store.Op{Tenant: quipu.DefaultTenant, Name: fmt.Sprint("c", s.rng.IntN(3), "-", round), Kind: store.KindAdd, Value: quipu.Int(1)}
 	switch n := s.rng.IntN(25); {
 	case n >= 20:
 		op.Name, op.Value, op.Member = fmt.Sprint("h-", round), quipu.Int(0), fmt.Sprint("f", s.rng.IntN(2))
-		op.Kind = []quipu.Kind{quipu.KindAddField, quipu.KindAddField, quipu.KindSetField, quipu.KindRemoveField, quipu.KindGetField}[n-20]
+		op.Kind = []store.Kind{store.KindAddField, store.KindAddField, store.KindSetField, store.KindRemoveField, store.KindGetField}[n-20]
 		if op.Kind.CreatesName() {
 			op.Value = quipu.Int(int64(s.rng.IntN(4)))
 		}
 	case n < 4:
 		op.IntegerOnly = s.chance(50)
 	case n < 6:
-		op.Value = quipu.Decimal{Fraction: quipu.FractionScale / 2}
+		op.Value = quipu.NewDecimal(0, quipu.FractionScale/2)
 	case n < 8:
-		op.Options = &quipu.Options{Upper: new(quipu.Int(3))}
+		op.Options = &store.Options{Upper: new(quipu.Int(3))}
 	case n < 9:
-		op.Kind, op.Value = quipu.KindSet, quipu.Int(int64(s.rng.IntN(4)))
+		op.Kind, op.Value = store.KindSet, quipu.Int(int64(s.rng.IntN(4)))
 	case n < 10:
-		op.Kind, op.Value = quipu.KindReset, quipu.Int(0)
+		op.Kind, op.Value = store.KindReset, quipu.Int(0)
 	case n < 11:
-		op.Kind, op.Value = quipu.KindDelete, quipu.Int(0)
+		op.Kind, op.Value = store.KindDelete, quipu.Int(0)
 	case n < 15:
-		op.Kind, op.Value = quipu.KindGet, quipu.Int(0)
+		op.Kind, op.Value = store.KindGet, quipu.Int(0)
 	default:
 		op.Name, op.Value, op.Member = fmt.Sprint("s-", round), quipu.Int(0), fmt.Sprint("i", s.rng.IntN(4))
-		op.Kind = []quipu.Kind{quipu.KindAddItem, quipu.KindAddItem, quipu.KindRemoveItem, quipu.KindHasItem, quipu.KindCount}[n-15]
-		if op.Kind == quipu.KindCount {
+		op.Kind = []store.Kind{store.KindAddItem, store.KindAddItem, store.KindRemoveItem, store.KindHasItem, store.KindCount}[n-15]
+		if op.Kind == store.KindCount {
 			op.Member = ""
 		}
-		if op.Kind == quipu.KindAddItem && s.chance(30) {
-			op.Options = &quipu.Options{If: quipu.Precondition{Kind: quipu.IfItemAbsent}}
+		if op.Kind == store.KindAddItem && s.chance(30) {
+			op.Options = &store.Options{If: store.Precondition{Kind: store.IfItemAbsent}}
 		}
 	}
 	call := c.linearizable.Invoke(client, op)
 	r := &request{sim: s, client: client, readOnly: op.Kind.IsRead(), throughLog: s.chance(40), hasIDs: !op.Kind.IsRead() && s.chance(60)}
 	if r.hasIDs {
-		o := quipu.Options{}
+		o := store.Options{}
 		if op.Options != nil {
 			o = *op.Options
 		}
 		o.ID = s.newRequestID()
 		op.Options = &o
 	}
-	r.ops = []quipu.Op{op}
-	s.startRequest(r, func(results []quipu.Result) {
+	r.ops = []store.Op{op}
+	s.startRequest(r, func(results []store.Result) {
 		call.Return(results[0])
 		next()
 	})
@@ -216,23 +216,23 @@ func (s *Sim) exerciseOverflow(client int, next func()) {
 	value := int64(math.MaxInt64 - 5)
 	r := &request{sim: s, client: client}
 	add := func(delta int64) {
-		r.ops = append(r.ops, quipu.Op{Kind: quipu.KindAdd, Tenant: quipu.DefaultTenant, Name: name, Value: quipu.Int(delta)})
+		r.ops = append(r.ops, store.Op{Kind: store.KindAdd, Tenant: quipu.DefaultTenant, Name: name, Value: quipu.Int(delta)})
 	}
 	add(value)
 	for range 2 + s.rng.IntN(6) {
 		add(int64(s.rng.IntN(8)) - 2)
 	}
-	s.startRequest(r, func(results []quipu.Result) {
+	s.startRequest(r, func(results []store.Result) {
 		if results[0].Code == quipu.CodeOK {
 			for i, op := range r.ops[1:] {
 				want := quipu.CodeOK
-				if op.Value.Whole > math.MaxInt64-value {
+				if op.Value.Floor() > math.MaxInt64-value {
 					want = quipu.CodeOverflow
 				} else {
-					value += op.Value.Whole
+					value += op.Value.Floor()
 				}
-				if got := results[i+1]; got.Code != want || got.Value.Whole != value {
-					s.fail("add %d to %s: got %v, %d, want %v, %d", op.Value.Whole, name, got.Code, got.Value.Whole, want, value)
+				if got := results[i+1]; got.Code != want || got.Value.Floor() != value {
+					s.fail("add %d to %s: got %v, %d, want %v, %d", op.Value.Floor(), name, got.Code, got.Value.Floor(), want, value)
 				}
 			}
 		}
@@ -254,11 +254,11 @@ func (s *Sim) exerciseExpiry(client int, next func()) {
 		name = naming.HiddenPrefix + name
 	}
 	ttl := s.between(100*time.Millisecond, maxTTL).Truncate(time.Millisecond)
-	r := &request{sim: s, client: client, ops: []quipu.Op{{
-		Kind: quipu.KindAdd, Tenant: quipu.DefaultTenant, Name: name, Value: quipu.Int(1),
-		Options: &quipu.Options{Expiry: quipu.Expiry{Mode: quipu.ExpirySet, Ms: ttl.Milliseconds()}},
+	r := &request{sim: s, client: client, ops: []store.Op{{
+		Kind: store.KindAdd, Tenant: quipu.DefaultTenant, Name: name, Value: quipu.Int(1),
+		Options: &store.Options{Expiry: store.Expiry{Mode: store.ExpirySet, Ms: ttl.Milliseconds()}},
 	}}}
-	s.startRequest(r, func(results []quipu.Result) {
+	s.startRequest(r, func(results []store.Result) {
 		next()
 		created := results[0]
 		if created.Code != quipu.CodeOK {
@@ -266,9 +266,9 @@ func (s *Sim) exerciseExpiry(client int, next func()) {
 		}
 		s.checkLogTime(r, created.Now)
 		s.after(s.between(0, 2*ttl), func() {
-			get := []quipu.Op{{Kind: quipu.KindGet, Tenant: quipu.DefaultTenant, Name: name}}
+			get := []store.Op{{Kind: store.KindGet, Tenant: quipu.DefaultTenant, Name: name}}
 			read := &request{sim: s, client: client, readOnly: true, throughLog: s.chance(50), ops: get}
-			s.startRequest(read, func(results []quipu.Result) {
+			s.startRequest(read, func(results []store.Result) {
 				if got := results[0]; got.Code == quipu.CodeOK {
 					s.checkLogTime(read, got.Now)
 					if !got.Existed {
@@ -303,8 +303,8 @@ func (s *Sim) checkLogTime(r *request, ms int64) {
 // The normal workload would hide a stuck node by retrying elsewhere.
 func (s *Sim) writeThroughEachNode(mayRetry bool) {
 	for _, n := range s.nodes {
-		r := &request{sim: s, target: n, ops: []quipu.Op{{Kind: quipu.KindAdd, Tenant: quipu.DefaultTenant, Name: "last", Value: quipu.Int(1)}}}
-		s.startRequest(r, func(results []quipu.Result) {
+		r := &request{sim: s, target: n, ops: []store.Op{{Kind: store.KindAdd, Tenant: quipu.DefaultTenant, Name: "last", Value: quipu.Int(1)}}}
+		s.startRequest(r, func(results []store.Result) {
 			switch code := results[0].Code; {
 			case code == quipu.CodeUnknown && mayRetry:
 				s.writeThroughEachNode(mayRetry)
@@ -316,17 +316,17 @@ func (s *Sim) writeThroughEachNode(mayRetry bool) {
 }
 
 // startRequest sends r and calls done with its final results.
-func (s *Sim) startRequest(r *request, done func([]quipu.Result)) {
+func (s *Sim) startRequest(r *request, done func([]store.Result)) {
 	s.clients.inFlight++
 	r.start = s.now
-	r.done = func(results []quipu.Result) {
+	r.done = func(results []store.Result) {
 		s.clients.inFlight--
 		if !r.readOnly {
 			s.clients.recordAcks(s.now, results)
 		}
 		s.checkStaleness()
 		for _, x := range results {
-			s.addToDigest(uint64(x.Code), uint64(x.Value.Whole), x.Value.Fraction, x.Revision)
+			s.addToDigest(uint64(x.Code), uint64(x.Value.Floor()), x.Value.Fraction(), x.Revision)
 		}
 		if s.log != nil {
 			s.logf("client %d: %v", r.client, describeResults(r.ops, results))
@@ -369,7 +369,7 @@ func (a *attempt) submit(timeout time.Duration) {
 	}
 	p.attempts[a] = struct{}{}
 	deadline := p.node.now().Add(timeout)
-	done := func(results []quipu.Result) {
+	done := func(results []store.Result) {
 		if a.finished || p.dead {
 			return
 		}
@@ -387,14 +387,14 @@ func (a *attempt) submit(timeout time.Duration) {
 		s.after(s.latency(), func() { a.done(results) })
 	}
 	if r.readOnly && !r.throughLog {
-		results := make([]quipu.Result, len(r.ops))
+		results := make([]store.Result, len(r.ops))
 		p.store.WhenCurrent(timeout, func(err error) {
 			if err == nil {
 				reader, _ := p.store.Stale()
 				err = reader.Read(context.Background(), r.ops, results)
 			}
 			if err != nil {
-				results[0] = quipu.Result{Code: quipu.CodeNotReady}
+				results[0] = store.Result{Code: quipu.CodeNotReady}
 			}
 			done(results)
 		})
@@ -412,7 +412,7 @@ func (a *attempt) abort(code quipu.Code) {
 	}
 	a.finished = true
 	delete(a.proc.attempts, a)
-	results := make([]quipu.Result, len(a.request.ops))
+	results := make([]store.Result, len(a.request.ops))
 	for i := range results {
 		results[i].Code = code
 	}
@@ -421,7 +421,7 @@ func (a *attempt) abort(code quipu.Code) {
 }
 
 // handleResults either retries the request or completes it with an attempt's results.
-func (r *request) handleResults(results []quipu.Result) {
+func (r *request) handleResults(results []store.Result) {
 	s := r.sim
 	code := results[0].Code
 	retry := false
@@ -476,13 +476,13 @@ func (s *Sim) duplicateDelay() time.Duration {
 
 // sendDuplicate resends a completed request after a delay, as a proxy might, and checks that it is not
 // applied again.
-func (s *Sim) sendDuplicate(r *request, first []quipu.Result, delay time.Duration) {
+func (s *Sim) sendDuplicate(r *request, first []store.Result, delay time.Duration) {
 	s.after(delay, func() {
 		if s.clients.stopping {
 			return
 		}
 		duplicate := &request{sim: s, client: r.client, ops: r.ops, hasIDs: true}
-		s.startRequest(duplicate, func(results []quipu.Result) {
+		s.startRequest(duplicate, func(results []store.Result) {
 			for i, got := range results {
 				switch {
 				case first[i].Code != quipu.CodeOK: // a rejected operation leaves no receipt to replay

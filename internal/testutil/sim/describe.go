@@ -9,7 +9,7 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/internal/store"
 )
 
 // These message kinds must match the constants in package raftstore.
@@ -51,11 +51,11 @@ func grantedVote(m message) (term uint64) {
 	return r.GetTerm()
 }
 
-func describeResults(ops []quipu.Op, results []quipu.Result) string {
+func describeResults(ops []store.Op, results []store.Result) string {
 	var b strings.Builder
 	for i, op := range ops {
 		r := results[i]
-		fmt.Fprintf(&b, " %v %s%s %d: %v %d", op.Kind, op.Name, op.Member, op.Value.Whole, r.Code, r.Value.Whole)
+		fmt.Fprintf(&b, " %v %s%s %d: %v %d", op.Kind, op.Name, op.Member, op.Value.Floor(), r.Code, r.Value.Floor())
 		if r.Replayed {
 			b.WriteString(" replayed")
 		}

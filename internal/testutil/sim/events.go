@@ -4,7 +4,7 @@ import (
 	"context"
 	"fmt"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/naming"
 	"github.com/quipudb/quipu/internal/store"
 )
@@ -15,7 +15,7 @@ const eventTenant, eventTotal = "events", "total"
 
 var eventHashes = [2]string{"hash-a", "hash-b"}
 
-var eventValue = quipu.Decimal{Fraction: quipu.FractionScale / 10}
+var eventValue = quipu.NewDecimal(0, quipu.FractionScale/10)
 
 // exerciseEvent counts one event without a request ID. A hidden name, item or field in the same atomic group rejects
 // duplicates, so the client resends the group until it knows that the event was counted.
@@ -23,30 +23,30 @@ func (s *Sim) exerciseEvent(client int, next func()) {
 	s.clients.lastNameSuffix++
 	s.clients.eventSum, _ = s.clients.eventSum.Add(eventValue)
 	id := fmt.Sprint(s.clients.lastNameSuffix)
-	record := quipu.Op{Kind: quipu.KindSet, Tenant: eventTenant, Name: naming.HiddenPrefix + id, Options: new(quipu.Options)}
-	record.Options.If.Kind = quipu.IfAbsent
+	record := store.Op{Kind: store.KindSet, Tenant: eventTenant, Name: naming.HiddenPrefix + id, Options: new(store.Options)}
+	record.Options.If.Kind = store.IfAbsent
 	if s.chance(50) {
-		record.Kind, record.Name, record.Member, record.Options.If.Kind = quipu.KindAddItem, naming.HiddenPrefix+"seen", id, quipu.IfItemAbsent
+		record.Kind, record.Name, record.Member, record.Options.If.Kind = store.KindAddItem, naming.HiddenPrefix+"seen", id, store.IfItemAbsent
 	}
-	add := quipu.Op{Kind: quipu.KindAdd, Tenant: eventTenant, Name: eventTotal, Value: eventValue}
+	add := store.Op{Kind: store.KindAdd, Tenant: eventTenant, Name: eventTotal, Value: eventValue}
 	from := s.rng.IntN(2)
-	rename := quipu.Op{Kind: quipu.KindRename, Tenant: eventTenant, Name: eventHashes[from]}
-	rename.Options = &quipu.Options{NewName: eventHashes[1-from]}
+	rename := store.Op{Kind: store.KindRename, Tenant: eventTenant, Name: eventHashes[from]}
+	rename.Options = &store.Options{NewName: eventHashes[1-from]}
 	addField := add
-	addField.Kind, addField.Name, addField.Member = quipu.KindAddField, rename.Options.NewName, fmt.Sprint("f", s.rng.IntN(3))
-	ops := []quipu.Op{add, rename, addField, record} // the record comes last, so that a duplicate needs a rollback
+	addField.Kind, addField.Name, addField.Member = store.KindAddField, rename.Options.NewName, fmt.Sprint("f", s.rng.IntN(3))
+	ops := []store.Op{add, rename, addField, record} // the record comes last, so that a duplicate needs a rollback
 	if s.clients.lastNameSuffix%3 == 0 {
-		check := quipu.Op{Kind: quipu.KindGetField, Tenant: eventTenant, Name: naming.HiddenPrefix + "ids", Member: id}
+		check := store.Op{Kind: store.KindGetField, Tenant: eventTenant, Name: naming.HiddenPrefix + "ids", Member: id}
 		record = check
-		record.Kind = quipu.KindSetField
-		check.Options = &quipu.Options{If: quipu.Precondition{Kind: quipu.IfItemAbsent}}
-		ops = []quipu.Op{add, rename, addField, check, record}
+		record.Kind = store.KindSetField
+		check.Options = &store.Options{If: store.Precondition{Kind: store.IfItemAbsent}}
+		ops = []store.Op{add, rename, addField, check, record}
 	}
 
 	var send func()
 	send = func() {
 		r := &request{sim: s, client: client, ops: ops, groups: []store.Group{{Count: len(ops), AllOrNothing: true}}}
-		s.startRequest(r, func(results []quipu.Result) {
+		s.startRequest(r, func(results []store.Result) {
 			if results[0].Code == quipu.CodeUnknown || s.chance(20) {
 				send()
 			} else {
@@ -67,7 +67,7 @@ func (n *node) checkEvents(want quipu.Decimal) error {
 	if len(page.Entries) != 2 || page.Entries[1].Value != want {
 		return fmt.Errorf("%s has %+v in tenant %s, want only a hash and a total of %v", n.name, page.Entries, eventTenant, want)
 	}
-	fields := store.ListRequest{Target: store.ListItems, Tenant: eventTenant, Name: page.Entries[0].Name, Kind: quipu.KindHash, Limit: 10}
+	fields := store.ListRequest{Target: store.ListItems, Tenant: eventTenant, Name: page.Entries[0].Name, Kind: store.KindHash, Limit: 10}
 	if page, err = reader.List(context.Background(), fields); err != nil {
 		return err
 	}

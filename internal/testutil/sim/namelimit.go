@@ -4,8 +4,9 @@ import (
 	"context"
 	"fmt"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/limit"
+	"github.com/quipudb/quipu/internal/store"
 )
 
 // Every node limits limitedTenant to maxNames names. No name in that tenant expires.
@@ -22,20 +23,20 @@ func newTenantLimits() *limit.Tenants {
 func (s *Sim) exerciseNameLimit(client int, next func()) {
 	const candidates = 2 * maxNames
 	r := &request{sim: s, client: client}
-	appendOp := func(kind quipu.Kind, name int, value int64) {
-		r.ops = append(r.ops, quipu.Op{Kind: kind, Tenant: limitedTenant, Name: fmt.Sprint("n", name), Value: quipu.Int(value)})
+	appendOp := func(kind store.Kind, name int, value int64) {
+		r.ops = append(r.ops, store.Op{Kind: kind, Tenant: limitedTenant, Name: fmt.Sprint("n", name), Value: quipu.Int(value)})
 	}
-	first := quipu.KindGet
+	first := store.KindGet
 	if s.chance(30) {
-		first = quipu.KindDelete
+		first = store.KindDelete
 	}
 	appendOp(first, s.rng.IntN(candidates), 0)
 	written := s.rng.IntN(candidates)
-	appendOp(quipu.KindSet, written, 1)
+	appendOp(store.KindSet, written, 1)
 	for name := range candidates {
-		appendOp(quipu.KindGet, name, 0)
+		appendOp(store.KindGet, name, 0)
 	}
-	s.startRequest(r, func(results []quipu.Result) {
+	s.startRequest(r, func(results []store.Result) {
 		defer next()
 		if results[0].Code != quipu.CodeOK {
 			return

@@ -4,7 +4,8 @@ import (
 	"slices"
 	"time"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
+	"github.com/quipudb/quipu/internal/store"
 )
 
 // ackedWrite records when the write with a given revision was acknowledged.
@@ -14,7 +15,7 @@ type ackedWrite struct {
 }
 
 // recordAcks records the results that raise the highest acknowledged revision.
-func (c *clients) recordAcks(now time.Duration, results []quipu.Result) {
+func (c *clients) recordAcks(now time.Duration, results []store.Result) {
 	for _, r := range results {
 		if r.Code == quipu.CodeOK && !r.Replayed && (len(c.acks) == 0 || r.Revision > c.acks[len(c.acks)-1].revision) {
 			c.acks = append(c.acks, ackedWrite{now, r.Revision})

@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/store"
 )
 
@@ -12,7 +12,7 @@ import (
 func testExpiry(h *harness) {
 	h.doAndCompare(add("soon", 1, withTTL(20)), add("later", 1, withTTL(40)),
 		addItem("set", "i"), expireOp("set", withTTL(20)), add("never", 1))
-	if got := h.checkRead(get("soon"))[0]; got.Value.Whole != 1 || got.ExpireAt != epoch+20 {
+	if got := h.checkRead(get("soon"))[0]; got.Value.Floor() != 1 || got.ExpireAt != epoch+20 {
 		h.Errorf("got %+v, want value 1 and an expiry in 20ms", got)
 	}
 	h.checkState(quipu.DefaultTenant)
@@ -24,7 +24,7 @@ func testExpiry(h *harness) {
 		h.Errorf("1ms before expiry: got %+v, want the counter to exist", got)
 	}
 	h.advanceAndSweep(time.Millisecond)
-	if got := h.doAndCompare(get("soon"), op(quipu.KindCount, "set"), get("later")); got[0].Existed || got[1].Existed || !got[2].Existed {
+	if got := h.doAndCompare(get("soon"), op(store.KindCount, "set"), get("later")); got[0].Existed || got[1].Existed || !got[2].Existed {
 		h.Errorf("at expiry: got %+v, want only the third name to exist", got)
 	}
 	h.checkState(quipu.DefaultTenant)
@@ -37,7 +37,7 @@ func testExpiry(h *harness) {
 	h.doAndCompare(add("persistent", 5, withTTL(20)), add("extended", 5, withTTL(20)))
 	h.doAndCompare(expireOp("persistent", removeExpiry()), expireOp("extended", withTTL(60)))
 	h.advanceAndSweep(40 * time.Millisecond)
-	if got := h.doAndCompare(get("persistent"), get("extended")); got[0].Value.Whole != 5 || got[1].Value.Whole != 5 {
+	if got := h.doAndCompare(get("persistent"), get("extended")); got[0].Value.Floor() != 5 || got[1].Value.Floor() != 5 {
 		h.Errorf("after the original expiry: got %+v, want value 5 for both", got)
 	}
 	h.checkState(quipu.DefaultTenant)
@@ -51,7 +51,7 @@ func testExpiry(h *harness) {
 		b := newBatch(get(name), add(name, 1))
 		commit(h.store, b)
 		for _, got := range opResults(b) {
-			if got.Code != quipu.CodeOK || got.Existed || got.Old.Whole != 0 || got.ExpireAt != 0 {
+			if got.Code != quipu.CodeOK || got.Existed || got.Old.Floor() != 0 || got.ExpireAt != 0 {
 				h.Errorf("after expiry: got %+v, want no previous value or expiry", got)
 			}
 		}

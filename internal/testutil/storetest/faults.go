@@ -9,7 +9,7 @@ import (
 	"sync/atomic"
 	"testing"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/store"
 )
 
@@ -24,7 +24,7 @@ func testSequenceNumbers(h *harness) {
 		h.model.Begin(h.clock.ms.Load(), node, id)
 	}
 	// apply returns all record results. Index 0 is the probe (see harness).
-	apply := func(incarnation byte, seq uint64, want store.ApplyStatus, ops ...quipu.Op) []store.RecordResult {
+	apply := func(incarnation byte, seq uint64, want store.ApplyStatus, ops ...store.Op) []store.RecordResult {
 		h.Helper()
 		id := [16]byte{'n', incarnation}
 		storeBatch, modelBatch := newBatch(ops...), newBatch(ops...)
@@ -44,7 +44,7 @@ func testSequenceNumbers(h *harness) {
 	}
 	checkValue := func(want int64) {
 		h.Helper()
-		if v := h.checkRead(get("c"))[0].Value.Whole; v != want {
+		if v := h.checkRead(get("c"))[0].Value.Floor(); v != want {
 			h.Fatalf("got counter %d, want %d", v, want)
 		}
 	}
@@ -66,7 +66,7 @@ func testSequenceNumbers(h *harness) {
 	// if their contents differ.
 	for n := uint64(1); n <= 6; n++ {
 		got := apply(1, n, store.Duplicate, add("c", 50))
-		if n > 2 && (len(got) != 3 || got[1].Value.Whole != int64(3*n)) {
+		if n > 2 && (len(got) != 3 || got[1].Value.Floor() != int64(3*n)) {
 			h.Fatalf("batch %d resent with different contents: got %+v, want the cached results", n, got)
 		}
 	}
@@ -87,7 +87,7 @@ func testSequenceNumbers(h *harness) {
 	id := h.ids.Next()
 	apply(3, 2, store.Applied, add("c", 1, withID(id)))
 	begin("peer", 4)
-	if got := apply(4, 1, store.Applied, add("c", 1, withID(id))); !got[1].Replayed || got[1].Value.Whole != 22 {
+	if got := apply(4, 1, store.Applied, add("c", 1, withID(id))); !got[1].Replayed || got[1].Value.Floor() != 22 {
 		h.Fatalf("retry through another incarnation: got %+v, want replayed value 22", got[1])
 	}
 	checkValue(22)
@@ -109,11 +109,11 @@ func testFaults(t *testing.T, open Open) {
 				}
 				name := k.String()
 				h.doAndCompare(set("plain", 0), inTenant("other", set("survivor", 1)))
-				if k == quipu.KindRemoveItem {
+				if k == store.KindRemoveItem {
 					h.doAndCompare(addItem(name, "i"), addItem(name, "j"))
-				} else if k.Accepts(quipu.ArgField) {
+				} else if k.Accepts(store.ArgField) {
 					h.doAndCompare(setField(name, "i", 5))
-				} else if k != quipu.KindAddItem {
+				} else if k != store.KindAddItem {
 					h.doAndCompare(set(name, 5))
 				}
 				opWithID := sampleOp(k, name, withID(h.ids.Next()))
@@ -169,8 +169,8 @@ func testConcurrentReads(h *harness) {
 	ctx := context.Background()
 	for range 3 {
 		wg.Go(func() {
-			ops := []quipu.Op{get("left"), get("right")}
-			results := make([]quipu.Result, 2)
+			ops := []store.Op{get("left"), get("right")}
+			results := make([]store.Result, 2)
 			for {
 				select {
 				case <-stop:
@@ -183,7 +183,7 @@ func testConcurrentReads(h *harness) {
 					return
 				}
 				maxValue := sent.Load()
-				left, right := results[0].Value.Whole, results[1].Value.Whole
+				left, right := results[0].Value.Floor(), results[1].Value.Floor()
 				if left != right || left < minValue || left > maxValue {
 					h.Errorf("got counters %d and %d, want consistent values from %d (acknowledged) to %d (sent)", left, right, minValue, maxValue)
 					return

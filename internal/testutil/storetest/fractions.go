@@ -3,7 +3,7 @@ package storetest
 import (
 	"math"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/store"
 )
 
@@ -16,24 +16,24 @@ func decimal(s string) quipu.Decimal {
 	return d
 }
 
-func decimalOp(kind quipu.Kind, name, value string, opts ...option) quipu.Op {
+func decimalOp(kind store.Kind, name, value string, opts ...option) store.Op {
 	o := op(kind, name, opts...)
 	o.Value = decimal(value)
 	return o
 }
 
-func addDecimal(name, delta string, opts ...option) quipu.Op {
-	return decimalOp(quipu.KindAdd, name, delta, opts...)
+func addDecimal(name, delta string, opts ...option) store.Op {
+	return decimalOp(store.KindAdd, name, delta, opts...)
 }
 
 func between(lower, upper string) option {
-	return func(o *quipu.Options) {
+	return func(o *store.Options) {
 		o.Lower = new(decimal(lower))
 		o.Upper = new(decimal(upper))
 	}
 }
 
-func integerOnly(o quipu.Op) quipu.Op {
+func integerOnly(o store.Op) store.Op {
 	o.IntegerOnly = true
 	return o
 }
@@ -45,7 +45,7 @@ func testFractions(h *harness) {
 		h.doOne(addDecimal("x", "0.1"))
 	}
 	for i, c := range []struct {
-		op                quipu.Op
+		op                store.Op
 		code              quipu.Code
 		old, value, delta string
 	}{
@@ -61,7 +61,7 @@ func testFractions(h *harness) {
 		{add("x", 1, upper(1), saturate()), quipu.CodeOK, "0.8", "1", "0.2"},
 		{add("x", -5, between("-0.5", "9"), saturate()), quipu.CodeOK, "1", "-0.5", "-1.5"},
 		{reset("x"), quipu.CodeOK, "-0.5", "0", ""},
-		{decimalOp(quipu.KindSet, "x", largest), quipu.CodeOK, "0", largest, ""},
+		{decimalOp(store.KindSet, "x", largest), quipu.CodeOK, "0", largest, ""},
 		{addDecimal("x", "1e-18"), quipu.CodeOverflow, largest, largest, "0"},
 		{add("x", 1, saturate()), quipu.CodeOK, largest, largest, "0"},
 		{set("x", math.MinInt64), quipu.CodeOK, largest, smallest, ""},
@@ -71,7 +71,7 @@ func testFractions(h *harness) {
 		{add("x", 1), quipu.CodeOK, "0", "1", "1"},
 	} {
 		r := h.doOne(c.op)
-		wrongDelta := c.op.Kind == quipu.KindAdd && r.Delta().String() != c.delta
+		wrongDelta := c.op.Kind == store.KindAdd && r.Delta().String() != c.delta
 		if r.Code != c.code || r.Old.String() != c.old || r.Value.String() != c.value || wrongDelta {
 			h.Errorf("step %d: got %v, %v to %v, delta %v; want %v, %s to %s, delta %s",
 				i, r.Code, r.Old, r.Value, r.Delta(), c.code, c.old, c.value, c.delta)
@@ -92,7 +92,7 @@ func testFractions(h *harness) {
 func testCoalescedAddsWithFraction(h *harness) {
 	h.doOne(addDecimal("x", "0.5"))
 	steps := []struct {
-		op    quipu.Op
+		op    store.Op
 		code  quipu.Code
 		value string
 	}{
@@ -116,7 +116,7 @@ func testCoalescedAddsWithFraction(h *harness) {
 	}
 	old := decimal("0.5")
 	for i, s := range steps {
-		r := b.Result(refs[i], s.op.Value.Whole)
+		r := b.Result(refs[i], s.op.Value.Floor())
 		if r.Code != s.code || r.Old != old || r.Value != decimal(s.value) {
 			h.Errorf("add %d: got %v, %v to %v; want %v, %v to %s", i, r.Code, r.Old, r.Value, s.code, old, s.value)
 		}

@@ -8,7 +8,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/naming"
 	"github.com/quipudb/quipu/internal/store"
 )
@@ -30,8 +30,8 @@ type Generator struct {
 	// Calls enables KindCall operations for Evaluator.
 	Calls bool
 
-	ids   []quipu.RequestID // recently used
-	calls []quipu.Op        // recently generated
+	ids   []store.RequestID // recently used
+	calls []store.Op        // recently generated
 }
 
 // Tenants, Names and Items are the values that a Generator chooses from. It also uses the names n0 to
@@ -53,7 +53,7 @@ var (
 func pick[T any](rng *rand.Rand, s []T) T { return s[rng.IntN(len(s))] }
 
 // Op returns a random operation.
-func (g *Generator) Op() quipu.Op {
+func (g *Generator) Op() store.Op {
 	rng := g.Rand
 	if g.ImportIDs && rng.IntN(40) == 0 {
 		return g.importIDOp()
@@ -61,7 +61,7 @@ func (g *Generator) Op() quipu.Op {
 	if g.Calls && rng.IntN(25) == 0 {
 		return g.callOp()
 	}
-	op := quipu.Op{Tenant: pick(rng, Tenants), Name: pick(rng, Names)}
+	op := store.Op{Tenant: pick(rng, Tenants), Name: pick(rng, Names)}
 	if rng.IntN(3) == 0 {
 		op.Name = fmt.Sprint(pick(rng, []string{"n", "n", "n", naming.HiddenPrefix + "n"}), rng.IntN(60))
 	}
@@ -71,37 +71,37 @@ func (g *Generator) Op() quipu.Op {
 	case n >= 100:
 		g.makeFieldOp(&op)
 	case n < 45:
-		op.Kind, op.Value = quipu.KindAdd, quipu.Int(pick(rng, deltas))
+		op.Kind, op.Value = store.KindAdd, quipu.Int(pick(rng, deltas))
 	case n < 50:
-		op.Kind = pick(rng, []quipu.Kind{quipu.KindGet, quipu.KindStat, quipu.KindCount})
+		op.Kind = pick(rng, []store.Kind{store.KindGet, store.KindStat, store.KindCount})
 	case n < 53:
-		op.Kind, op.Member = quipu.KindHasItem, pick(rng, Items)
+		op.Kind, op.Member = store.KindHasItem, pick(rng, Items)
 	case n < 60:
-		op.Kind, op.Value = quipu.KindSet, quipu.Int(pick(rng, deltas))
+		op.Kind, op.Value = store.KindSet, quipu.Int(pick(rng, deltas))
 	case n < 63:
-		op.Kind = quipu.KindReset
+		op.Kind = store.KindReset
 	case n < 67:
-		op.Kind = quipu.KindDelete
+		op.Kind = store.KindDelete
 	case n < 80:
-		op.Kind, op.Member = quipu.KindAddItem, pick(rng, Items)
+		op.Kind, op.Member = store.KindAddItem, pick(rng, Items)
 	case n < 87:
-		op.Kind, op.Member = quipu.KindRemoveItem, pick(rng, Items)
+		op.Kind, op.Member = store.KindRemoveItem, pick(rng, Items)
 	case n < 93:
-		op.Kind = quipu.KindExpire
+		op.Kind = store.KindExpire
 	case n < 98:
 		op.Kind = store.KindSweep
 	case n < 99 && rng.IntN(3) == 0:
-		op.Kind, op.Name = quipu.KindDropTenant, ""
+		op.Kind, op.Name = store.KindDropTenant, ""
 	case rng.IntN(6) == 0:
-		op.Kind, op.Name, op.Tenant = quipu.KindDropAll, "", ""
+		op.Kind, op.Name, op.Tenant = store.KindDropAll, "", ""
 	default:
-		op.Kind, op.Value = quipu.KindAdd, quipu.Int(1)
+		op.Kind, op.Value = store.KindAdd, quipu.Int(1)
 	}
-	op.IntegerOnly = (op.Kind == quipu.KindAdd || op.Kind == quipu.KindAddField) && rng.IntN(3) == 0
-	if op.Kind.Accepts(quipu.ArgDelta|quipu.ArgValue) && rng.IntN(2) == 0 {
-		op.Value.Fraction = g.fraction()
+	op.IntegerOnly = (op.Kind == store.KindAdd || op.Kind == store.KindAddField) && rng.IntN(3) == 0
+	if op.Kind.Accepts(store.ArgDelta|store.ArgValue) && rng.IntN(2) == 0 {
+		op.Value = quipu.NewDecimal(op.Value.Floor(), g.fraction())
 	}
-	if op.Kind == store.KindSweep || op.Kind == quipu.KindAdd && rng.IntN(2) == 0 {
+	if op.Kind == store.KindSweep || op.Kind == store.KindAdd && rng.IntN(2) == 0 {
 		return op
 	}
 	g.addOptions(&op)
@@ -111,11 +111,11 @@ func (g *Generator) Op() quipu.Op {
 // hashNames are the names that most field operations and renames use, so that hashes live long enough to be moved.
 var hashNames = []string{"h1", "h2", "s1"}
 
-func (g *Generator) makeFieldOp(op *quipu.Op) {
+func (g *Generator) makeFieldOp(op *store.Op) {
 	rng := g.Rand
-	op.Kind = pick(rng, []quipu.Kind{quipu.KindGetField, quipu.KindAddField, quipu.KindAddField, quipu.KindSetField, quipu.KindRemoveField})
+	op.Kind = pick(rng, []store.Kind{store.KindGetField, store.KindAddField, store.KindAddField, store.KindSetField, store.KindRemoveField})
 	op.Member = pick(rng, Items)
-	if op.Kind == quipu.KindAddField || op.Kind == quipu.KindSetField {
+	if op.Kind == store.KindAddField || op.Kind == store.KindSetField {
 		op.Value = quipu.Int(pick(rng, deltas))
 	}
 	if rng.IntN(4) > 0 {
@@ -123,8 +123,8 @@ func (g *Generator) makeFieldOp(op *quipu.Op) {
 	}
 }
 
-func (g *Generator) makeRename(op *quipu.Op) {
-	op.Kind, op.Options = quipu.KindRename, &quipu.Options{NewName: pick(g.Rand, Names)}
+func (g *Generator) makeRename(op *store.Op) {
+	op.Kind, op.Options = store.KindRename, &store.Options{NewName: pick(g.Rand, Names)}
 	if naming.IsHidden(op.Name) || g.Rand.IntN(3) == 0 {
 		op.Name = pick(g.Rand, hashNames)
 	}
@@ -134,21 +134,21 @@ func (g *Generator) makeRename(op *quipu.Op) {
 }
 
 // importIDOp returns a KindImportID operation that holds the receipt of a random operation.
-func (g *Generator) importIDOp() quipu.Op {
+func (g *Generator) importIDOp() store.Op {
 	o := g.Op()
 	if o.Options == nil {
-		o.Options = new(quipu.Options)
+		o.Options = new(store.Options)
 	}
-	receipt := store.NewReceipt(&o, quipu.Result{
-		Kind: g.nameKind(), Value: quipu.Decimal{Whole: g.Rand.Int64N(100), Fraction: g.fraction()},
-		Old: quipu.Decimal{Fraction: g.fraction()}, Now: g.Now() - g.Rand.Int64N(2*g.RetentionMs),
+	receipt := store.NewReceipt(&o, store.Result{
+		Kind: g.nameKind(), Value: quipu.NewDecimal(g.Rand.Int64N(100), g.fraction()),
+		Old: quipu.NewDecimal(0, g.fraction()), Now: g.Now() - g.Rand.Int64N(2*g.RetentionMs),
 	})
 	used := store.UsedID{Tenant: o.Tenant, Name: o.Name, ID: g.id(), Receipt: receipt}
 	return used.ImportOp()
 }
 
-func (g *Generator) nameKind() quipu.NameKind {
-	return quipu.NameKind(g.Rand.IntN(int(quipu.KindHash) + 1))
+func (g *Generator) nameKind() store.NameKind {
+	return store.NameKind(g.Rand.IntN(int(store.KindHash) + 1))
 }
 
 // fraction returns a fraction, which is usually 0.
@@ -159,68 +159,68 @@ func (g *Generator) fraction() uint64 {
 	return pick(g.Rand, fractions)
 }
 
-func (g *Generator) addOptions(op *quipu.Op) {
+func (g *Generator) addOptions(op *store.Op) {
 	rng := g.Rand
-	o := cmp.Or(op.Options, new(quipu.Options))
+	o := cmp.Or(op.Options, new(store.Options))
 	named := op.Name != ""
 	if !op.Kind.IsRead() && rng.IntN(3) == 0 {
 		o.ID = g.id()
 	}
-	if op.Kind == quipu.KindAdd && rng.IntN(3) == 0 {
+	if op.Kind == store.KindAdd && rng.IntN(3) == 0 {
 		if rng.IntN(2) == 0 {
-			o.Lower = new(quipu.Decimal{Whole: rng.Int64N(10) - 10, Fraction: g.fraction()})
+			o.Lower = new(quipu.NewDecimal(rng.Int64N(10)-10, g.fraction()))
 		}
 		if rng.IntN(2) == 0 {
-			o.Upper = new(quipu.Decimal{Whole: rng.Int64N(10), Fraction: g.fraction()})
+			o.Upper = new(quipu.NewDecimal(rng.Int64N(10), g.fraction()))
 		}
 		mode := rng.IntN(4)
 		o.Saturate, o.Clamp = mode == 0, mode == 2
 	}
-	canExpire := op.Kind == quipu.KindAdd || op.Kind == quipu.KindSet || op.Kind == quipu.KindReset
-	if op.Kind == quipu.KindExpire || canExpire && rng.IntN(3) == 0 {
-		o.Expiry = quipu.Expiry{
-			Mode: quipu.ExpirySet, Cond: quipu.ExpiryCond(rng.IntN(5)),
+	canExpire := op.Kind == store.KindAdd || op.Kind == store.KindSet || op.Kind == store.KindReset
+	if op.Kind == store.KindExpire || canExpire && rng.IntN(3) == 0 {
+		o.Expiry = store.Expiry{
+			Mode: store.ExpirySet, Cond: store.ExpiryCond(rng.IntN(5)),
 			Ms: int64(rng.IntN(8000) - 500), RequireExistingExpiry: rng.IntN(8) == 0,
 		}
 		switch rng.IntN(5) {
 		case 0:
-			o.Expiry = quipu.Expiry{Mode: quipu.ExpiryRemove}
+			o.Expiry = store.Expiry{Mode: store.ExpiryRemove}
 		case 1:
 			o.Expiry.Absolute = true
 			o.Expiry.Ms += g.Now()
 		}
 	}
 	if named && rng.IntN(4) == 0 {
-		o.If.Kind = quipu.PreconditionKind(rng.IntN(4))
+		o.If.Kind = store.PreconditionKind(rng.IntN(4))
 		switch o.If.Kind {
-		case quipu.IfRevision, quipu.IfAbsent:
+		case store.IfRevision, store.IfAbsent:
 			if n := g.LastOpNumber(); n > 0 && rng.IntN(3) > 0 {
 				o.If.Revision = n - min(n, uint64(rng.IntN(20)))
 			}
 		}
 	}
-	if op.Kind.Accepts(quipu.ArgIfNew) && rng.IntN(4) == 0 {
-		o.If = quipu.Precondition{Kind: quipu.IfItemAbsent}
+	if op.Kind.Accepts(store.ArgIfNew) && rng.IntN(4) == 0 {
+		o.If = store.Precondition{Kind: store.IfItemAbsent}
 	}
 	if rng.IntN(6) == 0 {
 		switch op.Kind {
-		case quipu.KindStat, quipu.KindSet, quipu.KindDelete, quipu.KindExpire:
+		case store.KindStat, store.KindSet, store.KindDelete, store.KindExpire:
 			o.RequireKind = g.nameKind()
 		}
 	}
-	o.Replace = op.Kind == quipu.KindSet && rng.IntN(3) == 0
-	if *o != (quipu.Options{}) {
+	o.Replace = op.Kind == store.KindSet && rng.IntN(3) == 0
+	if *o != (store.Options{}) {
 		op.Options = o
 	}
 }
 
 // id returns a request ID. About half of the IDs have been used before.
-func (g *Generator) id() quipu.RequestID {
+func (g *Generator) id() store.RequestID {
 	rng := g.Rand
 	if len(g.ids) > 0 && rng.IntN(2) == 0 {
 		return pick(rng, g.ids)
 	}
-	id := quipu.RequestID{Key: fmt.Sprint("key-", rng.IntN(30)), Ordinal: uint32(rng.IntN(2))}
+	id := store.RequestID{Key: fmt.Sprint("key-", rng.IntN(30)), Ordinal: uint32(rng.IntN(2))}
 	if rng.IntN(3) > 0 {
 		timestamp := g.Now() + int64(rng.IntN(8000)) - 1000
 		if rng.IntN(10) == 0 {
@@ -248,7 +248,7 @@ func (g *Generator) Batch(batches ...*store.Batch) {
 			b.MaxNames = func(tenant string) int64 { return limits[tenant] }
 		}
 	}
-	add := func(op quipu.Op, coalesce bool) {
+	add := func(op store.Op, coalesce bool) {
 		h := store.Hash(op.Tenant, op.Name)
 		for _, b := range batches {
 			b.Add(&op, h, coalesce)
@@ -261,25 +261,25 @@ func (g *Generator) Batch(batches ...*store.Batch) {
 		}
 		group := store.Group{First: len(batches[0].Records), Count: 1 + rng.IntN(4), AllOrNothing: rng.IntN(2) == 0}
 		withIDs := rng.IntN(2) == 0
-		var ops []quipu.Op
+		var ops []store.Op
 		for range group.Count {
 			op := g.Op()
 			if op.Kind == store.KindSweep || op.Kind == store.KindImportID || op.Kind == store.KindCall && group.AllOrNothing {
-				op = quipu.Op{Kind: quipu.KindGet, Tenant: pick(rng, Tenants), Name: pick(rng, Names)} // never sent in such a group
+				op = store.Op{Kind: store.KindGet, Tenant: pick(rng, Tenants), Name: pick(rng, Names)} // never sent in such a group
 			}
 			// An atomic group is valid only if all of its writes have an ID or none does. Make most
 			// writes follow this rule.
 			if o := op.Options; group.AllOrNothing && rng.IntN(10) > 0 && !op.Kind.IsRead() {
-				opts := quipu.Options{}
+				opts := store.Options{}
 				if o != nil {
 					opts = *o
 				}
-				opts.ID = quipu.RequestID{}
+				opts.ID = store.RequestID{}
 				if withIDs {
 					opts.ID = g.id()
 				}
 				op.Options = nil
-				if opts != (quipu.Options{}) {
+				if opts != (store.Options{}) {
 					op.Options = &opts
 				}
 			}
@@ -292,7 +292,7 @@ func (g *Generator) Batch(batches ...*store.Batch) {
 		if rng.IntN(3) == 0 {
 			n := g.LastOpNumber()
 			group.Watches = []store.Watch{{Tenant: pick(rng, Tenants), Name: pick(rng, Names),
-				If: quipu.Precondition{Kind: quipu.PreconditionKind(rng.IntN(4)), Revision: n - min(n, uint64(rng.IntN(10)))}}}
+				If: store.Precondition{Kind: store.PreconditionKind(rng.IntN(4)), Revision: n - min(n, uint64(rng.IntN(10)))}}}
 		}
 		for _, b := range batches {
 			b.AddGroup(group)
@@ -301,8 +301,8 @@ func (g *Generator) Batch(batches ...*store.Batch) {
 }
 
 // duplicate returns an operation with op's name and request ID. It is usually identical to op.
-func (g *Generator) duplicate(op quipu.Op) quipu.Op {
-	if op.Kind == quipu.KindAdd && g.Rand.IntN(3) == 0 {
+func (g *Generator) duplicate(op store.Op) store.Op {
+	if op.Kind == store.KindAdd && g.Rand.IntN(3) == 0 {
 		op.Value = quipu.Int(pick(g.Rand, deltas))
 	}
 	return op

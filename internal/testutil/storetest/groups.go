@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"math"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/store"
 )
 
@@ -25,15 +25,15 @@ func (h *harness) checkCodes(label string, got []store.RecordResult, want ...qui
 // testAtomicGroups checks that an atomic group applies all of its operations or none.
 func testAtomicGroups(h *harness) {
 	const ok, aborted = quipu.CodeOK, quipu.CodeAborted
-	atomic := func(ops ...quipu.Op) []store.RecordResult {
+	atomic := func(ops ...store.Op) []store.RecordResult {
 		h.Helper()
 		return h.submitAndCompare(addGroup(newBatch(), store.Group{AllOrNothing: true}, ops...))
 	}
 	checkUnchanged := func(label string) {
 		h.Helper()
-		r := h.checkRead(get("a"), get("b"), op(quipu.KindCount, "s"))
-		if r[0].Value.Whole != 1 || r[1].Value.Whole != 1 || r[2].Value.Whole != 1 {
-			h.Errorf("%s: got a=%d, b=%d, s=%d; want 1 each", label, r[0].Value.Whole, r[1].Value.Whole, r[2].Value.Whole)
+		r := h.checkRead(get("a"), get("b"), op(store.KindCount, "s"))
+		if r[0].Value.Floor() != 1 || r[1].Value.Floor() != 1 || r[2].Value.Floor() != 1 {
+			h.Errorf("%s: got a=%d, b=%d, s=%d; want 1 each", label, r[0].Value.Floor(), r[1].Value.Floor(), r[2].Value.Floor())
 		}
 		h.checkState(quipu.DefaultTenant)
 	}
@@ -50,7 +50,7 @@ func testAtomicGroups(h *harness) {
 	h.checkCodes("expiry rollback", atomic(expireOp("a", withTTL(1)), expireOp("b", withTTL(-1)), add("a", 1, ifAbsent())),
 		aborted, aborted, quipu.CodePrecondition)
 	checkUnchanged("expiry rollback")
-	h.checkCodes("drop rollback", atomic(op(quipu.KindDropTenant, ""), set("a", 5), add("b", 1, ifExists())),
+	h.checkCodes("drop rollback", atomic(op(store.KindDropTenant, ""), set("a", 5), add("b", 1, ifExists())),
 		aborted, aborted, quipu.CodePrecondition)
 	checkUnchanged("drop rollback")
 	h.checkCodes("earlier writes are visible", atomic(deleteOp("a"), add("a", 1, ifAbsent()), get("a")), ok, ok, ok)
@@ -64,7 +64,7 @@ func testAtomicGroups(h *harness) {
 	h.checkCodes("IDs were not consumed", atomic(add("k1", 1, withID(id1)), add("k2", 2, withID(id1))), ok, ok)
 	got := atomic(add("k1", 1, withID(id1)), add("k2", 2, withID(id1)), get("k1"))
 	h.checkCodes("retry", got, ok, ok, ok)
-	if !got[0].Replayed || !got[1].Replayed || got[2].Value.Whole != 1 {
+	if !got[0].Replayed || !got[1].Replayed || got[2].Value.Floor() != 1 {
 		h.Errorf("retry: got %+v, want two replays and value 1", got)
 	}
 	h.checkCodes("used and new IDs mixed", atomic(add("k1", 1, withID(id1)), add("k3", 1, withID(id1))),
@@ -72,12 +72,12 @@ func testAtomicGroups(h *harness) {
 	h.checkCodes("ID reused with a different delta", atomic(add("k1", 8, withID(id1)), add("k2", 2, withID(id1))),
 		quipu.CodeIDReused, quipu.CodeIDReused)
 
-	watched := func(watch store.Watch, ops ...quipu.Op) []store.RecordResult {
+	watched := func(watch store.Watch, ops ...store.Op) []store.RecordResult {
 		h.Helper()
 		return h.submitAndCompare(addGroup(newBatch(), store.Group{AllOrNothing: true, Watches: []store.Watch{watch}}, ops...))
 	}
 	revision := h.checkRead(get("a"))[0].Revision
-	watch := store.Watch{Tenant: quipu.DefaultTenant, Name: "a", If: quipu.Precondition{Kind: quipu.IfRevision, Revision: revision}}
+	watch := store.Watch{Tenant: quipu.DefaultTenant, Name: "a", If: store.Precondition{Kind: store.IfRevision, Revision: revision}}
 	h.checkCodes("watch passes", watched(watch, add("k4", 1, withID(id2)), add("a", 0, withID(id2))), ok, ok)
 	h.checkCodes("watch fails", watched(watch, add("b", 1), add("b", 1)), quipu.CodePrecondition, quipu.CodePrecondition)
 	h.checkCodes("retry ignores the watch", watched(watch, add("k4", 1, withID(id2)), add("a", 0, withID(id2))), ok, ok)
@@ -90,7 +90,7 @@ func testAtomicGroups(h *harness) {
 	b.Add(&o, hash(o), true /* coalesce */)
 	addGroup(b, store.Group{AllOrNothing: true}, add("x", 1), add("x", 1))
 	h.checkCodes("several groups", h.submitAndCompare(b), ok, aborted, quipu.CodeOutOfBounds, ok, ok, ok)
-	if v := h.checkRead(get("x"))[0].Value.Whole; v != 13 {
+	if v := h.checkRead(get("x"))[0].Value.Floor(); v != 13 {
 		h.Errorf("got x=%d, want 13", v)
 	}
 }
@@ -98,9 +98,9 @@ func testAtomicGroups(h *harness) {
 // testDuplicateIDsInGroups checks groups that contain the same request ID twice on one name.
 func testDuplicateIDsInGroups(h *harness) {
 	const ok, reused = quipu.CodeOK, quipu.CodeIDReused
-	for i, id := range []quipu.RequestID{h.ids.Next(), {Key: "opaque-key"}} {
+	for i, id := range []store.RequestID{h.ids.Next(), {Key: "opaque-key"}} {
 		name := fmt.Sprint("n", i)
-		run := func(atomic bool, ops ...quipu.Op) []store.RecordResult {
+		run := func(atomic bool, ops ...store.Op) []store.RecordResult {
 			h.Helper()
 			return h.submitAndCompare(addGroup(newBatch(), store.Group{AllOrNothing: atomic}, ops...))
 		}
@@ -110,7 +110,7 @@ func testDuplicateIDsInGroups(h *harness) {
 		for attempt := range 2 {
 			got := run(true, event, other, event)
 			h.checkCodes("identical operations", got, ok, ok, ok)
-			if got[0].Replayed != (attempt == 1) || !got[2].Replayed || got[2].Value.Whole != 7 {
+			if got[0].Replayed != (attempt == 1) || !got[2].Replayed || got[2].Value.Floor() != 7 {
 				h.Errorf("attempt %d: got %+v, want the last operation to replay value 7", attempt+1, got)
 			}
 		}
@@ -118,7 +118,7 @@ func testDuplicateIDsInGroups(h *harness) {
 		if got := h.doOne(event); !got.Replayed {
 			h.Errorf("retry outside a group: got %+v, want a replay", got)
 		}
-		if v := h.checkRead(get(name))[0].Value.Whole; v != 8 {
+		if v := h.checkRead(get(name))[0].Value.Floor(); v != 8 {
 			h.Errorf("got %s=%d, want 8", name, v)
 		}
 	}
@@ -130,14 +130,14 @@ func testNonAtomicGroups(h *harness) {
 	const ok = quipu.CodeOK
 	got := h.submitAndCompare(addGroup(newBatch(), store.Group{}, add("a", 1), addItem("a", "i"), add("a", 1), get("a")))
 	h.checkCodes("one operation rejected", got, ok, quipu.CodeWrongKind, ok, ok)
-	if got[3].Value.Whole != 2 {
-		h.Errorf("got a=%d, want 2", got[3].Value.Whole)
+	if got[3].Value.Floor() != 2 {
+		h.Errorf("got a=%d, want 2", got[3].Value.Floor())
 	}
-	watch := []store.Watch{{Tenant: quipu.DefaultTenant, Name: "b", If: quipu.Precondition{Kind: quipu.IfAbsent}}}
+	watch := []store.Watch{{Tenant: quipu.DefaultTenant, Name: "b", If: store.Precondition{Kind: store.IfAbsent}}}
 	h.checkCodes("watch passes", h.submitAndCompare(addGroup(newBatch(), store.Group{Watches: watch}, set("b", 1), get("b"))), ok, ok)
 	h.checkCodes("watch fails", h.submitAndCompare(addGroup(newBatch(), store.Group{Watches: watch}, set("b", 2), get("b"))),
 		quipu.CodePrecondition, quipu.CodePrecondition)
-	if v := h.checkRead(get("b"))[0].Value.Whole; v != 1 {
+	if v := h.checkRead(get("b"))[0].Value.Floor(); v != 1 {
 		h.Errorf("got b=%d, want 1", v)
 	}
 }

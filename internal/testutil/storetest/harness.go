@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/ledger/model"
 	"github.com/quipudb/quipu/internal/naming"
 	"github.com/quipudb/quipu/internal/store"
@@ -26,7 +26,7 @@ type harness struct {
 	subject  *Subject
 	store    store.Store // subject, or a wrapper around it
 	model    *model.Model
-	ids      *quipu.IDSource
+	ids      *store.IDSource
 	seq      uint64 // sequence number of the model's last batch
 	sweepSeq uint64 // sequence number of the model's last sweep batch
 	short    bool   // run fewer iterations
@@ -46,7 +46,7 @@ func newHarness(t *testing.T, open Open, lossy bool) *harness {
 	h.model.Evaluator = cfg.Evaluator
 	h.model.Begin(epoch, "batches", batchIncarnation)
 	h.model.Begin(epoch, "sweeps", sweepIncarnation)
-	h.ids = quipu.NewIDSource(h.clock.now)
+	h.ids = store.NewIDSource(h.clock.now)
 	if lossy {
 		h.store = newLossyStore(t, h.subject)
 	}
@@ -54,11 +54,11 @@ func newHarness(t *testing.T, open Open, lossy bool) *harness {
 }
 
 // probe reads a name that never exists. See harness.
-var probe = quipu.Op{Kind: quipu.KindGet, Tenant: "probe", Name: "absent"}
+var probe = store.Op{Kind: store.KindGet, Tenant: "probe", Name: "absent"}
 
 // newBatch returns a batch that holds the probe followed by ops, with plain adds coalesced. Use
 // opResults to get the results without the probe's result.
-func newBatch(ops ...quipu.Op) *store.Batch {
+func newBatch(ops ...store.Op) *store.Batch {
 	b := new(store.Batch)
 	b.Reset()
 	b.Add(&probe, store.Hash(probe.Tenant, probe.Name), false /* coalesce */)
@@ -72,7 +72,7 @@ func newBatch(ops ...quipu.Op) *store.Batch {
 func opResults(b *store.Batch) []store.RecordResult { return b.Results[1:] }
 
 // addGroup appends ops to b as a group, and returns b.
-func addGroup(b *store.Batch, g store.Group, ops ...quipu.Op) *store.Batch {
+func addGroup(b *store.Batch, g store.Group, ops ...store.Op) *store.Batch {
 	g.First, g.Count = len(b.Records), len(ops)
 	for i := range ops {
 		b.Add(&ops[i], store.Hash(ops[i].Tenant, ops[i].Name), false /* coalesce */)
@@ -115,22 +115,22 @@ func (h *harness) submitAndCompare(b *store.Batch) []store.RecordResult {
 }
 
 // doAndCompare calls submitAndCompare with a batch of the given operations.
-func (h *harness) doAndCompare(ops ...quipu.Op) []store.RecordResult {
+func (h *harness) doAndCompare(ops ...store.Op) []store.RecordResult {
 	h.Helper()
 	return h.submitAndCompare(newBatch(ops...))
 }
 
 // doOne is like doAndCompare for one operation.
-func (h *harness) doOne(op quipu.Op) quipu.Result {
+func (h *harness) doOne(op store.Op) store.Result {
 	h.Helper()
 	return h.doAndCompare(op)[0].Result
 }
 
 // checkRead runs ops through store.Reader, compares the results with the model, and returns them.
-func (h *harness) checkRead(ops ...quipu.Op) []quipu.Result {
+func (h *harness) checkRead(ops ...store.Op) []store.Result {
 	h.Helper()
-	all := append([]quipu.Op{probe}, ops...)
-	got, want := make([]quipu.Result, len(all)), make([]quipu.Result, len(all))
+	all := append([]store.Op{probe}, ops...)
+	got, want := make([]store.Result, len(all)), make([]store.Result, len(all))
 	if !h.store.TryRead(all, got) {
 		if err := h.store.Read(context.Background(), all, got); err != nil {
 			h.Fatal(err)
@@ -169,9 +169,9 @@ func (h *harness) advanceAndSweep(d time.Duration) {
 		h.subject.Wake()
 	}
 	wantRevision := h.model.LastOpNumber() + uint64(len(expired))
-	r := make([]quipu.Result, 1)
+	r := make([]store.Result, 1)
 	poll.Until(h.T, "expired names to be swept", func() bool {
-		if err := h.store.Read(context.Background(), []quipu.Op{probe}, r); err != nil {
+		if err := h.store.Read(context.Background(), []store.Op{probe}, r); err != nil {
 			h.Fatal(err)
 		}
 		return r[0].Revision >= wantRevision
@@ -204,8 +204,8 @@ func (h *harness) checkState(tenants ...string) {
 		}
 		hidden := h.checkList(store.ListRequest{Target: store.ListHiddenNames, Tenant: tenant, Limit: 3})
 		for _, e := range append(hidden, h.checkList(store.ListRequest{Tenant: tenant, Limit: 7})...) {
-			h.checkRead(quipu.Op{Kind: quipu.KindStat, Tenant: tenant, Name: e.Name})
-			if e.Kind != quipu.KindCounter {
+			h.checkRead(store.Op{Kind: store.KindStat, Tenant: tenant, Name: e.Name})
+			if e.Kind != store.KindCounter {
 				h.checkList(store.ListRequest{Target: store.ListItems, Tenant: tenant, Name: e.Name, Kind: e.Kind, Limit: 2})
 			}
 		}
@@ -240,7 +240,7 @@ func (h *harness) checkList(req store.ListRequest) []store.ListEntry {
 func describe(b *store.Batch, i int) string {
 	r := &b.Records[i]
 	s := fmt.Sprintf("%v %q %q item %q value %d, %d times, then %v",
-		r.Op.Kind, r.Op.Tenant, r.Op.Name, r.Op.Member, r.Op.Value.Whole, r.Times, r.ExtraRuns)
+		r.Op.Kind, r.Op.Tenant, r.Op.Name, r.Op.Member, r.Op.Value.Floor(), r.Times, r.ExtraRuns)
 	if r.Op.Options != nil {
 		s += fmt.Sprintf(", %+v", *r.Op.Options)
 	}

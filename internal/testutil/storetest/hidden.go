@@ -3,7 +3,7 @@ package storetest
 import (
 	"time"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/naming"
 	"github.com/quipudb/quipu/internal/store"
 )
@@ -21,7 +21,7 @@ func testHiddenNames(h *harness) {
 				step, gotVisible, size, gotHidden, visible, hidden)
 		}
 	}
-	create := []quipu.Op{set(longestHiddenName, 1, withTTL(20)), add(counter, 1), addItem(items, "i")}
+	create := []store.Op{set(longestHiddenName, 1, withTTL(20)), add(counter, 1), addItem(items, "i")}
 	h.doAndCompare(create...)
 	expect("only hidden names", 0, 3)
 	if tenants := h.checkList(store.ListRequest{Target: store.ListTenants, Limit: 2}); len(tenants) != 1 {
@@ -48,12 +48,12 @@ func testHiddenNames(h *harness) {
 	h.advanceAndSweep(20 * time.Millisecond)
 	expect("after a sweep", 1, 2)
 
-	for _, drop := range []quipu.Op{op(quipu.KindDropTenant, ""), sampleOp(quipu.KindDropAll, "")} {
+	for _, drop := range []store.Op{op(store.KindDropTenant, ""), sampleOp(store.KindDropAll, "")} {
 		atomic := store.Group{AllOrNothing: true}
 		h.submitAndCompare(addGroup(newBatch(), atomic, deleteOp(items), drop, add(counter+"3", 1), add("b", 1, ifExists())))
 		expect("after a rollback", 1, 2)
-		if r := h.doOne(drop); r.Old.Whole != 1 {
-			h.Errorf("%v deleted %d names, want 1", drop.Kind, r.Old.Whole)
+		if r := h.doOne(drop); r.Old.Floor() != 1 {
+			h.Errorf("%v deleted %d names, want 1", drop.Kind, r.Old.Floor())
 		}
 		expect("after "+drop.Kind.String(), 0, 0)
 		h.doAndCompare(add("a", 1), create[1], create[2])
@@ -67,12 +67,12 @@ func testIfItemAbsent(h *harness) {
 		items []string
 		want  int64
 	}{{[]string{"a"}, 1}, {[]string{"a"}, 1}, {[]string{"b", "a"}, 1}, {[]string{"b", "b"}, 1}, {[]string{"b", "c"}, 2}} {
-		ops := []quipu.Op{add("total", 1)}
+		ops := []store.Op{add("total", 1)}
 		for _, item := range c.items {
 			ops = append(ops, addItem("seen", item, absent))
 		}
 		h.submitAndCompare(addGroup(newBatch(), store.Group{AllOrNothing: true}, ops...))
-		if got := h.checkRead(get("total"))[0].Value.Whole; got != c.want {
+		if got := h.checkRead(get("total"))[0].Value.Floor(); got != c.want {
 			h.Errorf("group %d: got a total of %d, want %d", i, got, c.want)
 		}
 	}

@@ -4,7 +4,7 @@ import (
 	"encoding/binary"
 	"time"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/store"
 )
 
@@ -14,28 +14,28 @@ const (
 	notReplay = false
 )
 
-func hash(o quipu.Op) uint64 { return store.Hash(o.Tenant, o.Name) }
+func hash(o store.Op) uint64 { return store.Hash(o.Tenant, o.Name) }
 
 // idAt returns a UUIDv7 with the timestamp ms. n distinguishes IDs with the same timestamp.
-func idAt(ms int64, n byte) quipu.RequestID {
+func idAt(ms int64, n byte) store.RequestID {
 	var b [16]byte
 	binary.BigEndian.PutUint64(b[:8], uint64(ms)<<16|7<<12) // timestamp and version
 	b[8] = 0x80                                             // variant
 	b[15] = n
-	return quipu.RequestID{Key: string(b[:]), IsUUIDv7: true}
+	return store.RequestID{Key: string(b[:]), IsUUIDv7: true}
 }
 
 // testRequestIDs checks that an operation with a request ID is applied once within the retention
 // period, and that a UUIDv7 is rejected after that period.
 func testRequestIDs(h *harness) {
-	expect := func(label string, o quipu.Op, code quipu.Code, value int64, replayed bool) {
+	expect := func(label string, o store.Op, code quipu.Code, value int64, replayed bool) {
 		h.Helper()
-		if got := h.doOne(o); got.Code != code || got.Value.Whole != value || got.Replayed != replayed {
+		if got := h.doOne(o); got.Code != code || got.Value.Floor() != value || got.Replayed != replayed {
 			h.Errorf("%s: got %+v; want %v, value %d, replayed %v", label, got, code, value, replayed)
 		}
 	}
 	const ok = quipu.CodeOK
-	for _, id := range []quipu.RequestID{idAt(epoch, 1), {Key: "opaque-key"}} {
+	for _, id := range []store.RequestID{idAt(epoch, 1), {Key: "opaque-key"}} {
 		name := "counts once " + id.String()
 		expect("first attempt", add(name, 2, withID(id)), ok, 2, notReplay)
 		h.doAndCompare(add(name, 100))
@@ -52,7 +52,7 @@ func testRequestIDs(h *harness) {
 		third := id
 		third.Ordinal = 2
 		got := h.doAndCompare(add(name, 1), add(name, 5, withID(third)), add(name, 1), add(name, 5, withID(third)))
-		if got[1].Value.Whole != 110 || got[3].Value.Whole != 110 || !got[3].Replayed || got[2].Value.Whole != 111 {
+		if got[1].Value.Floor() != 110 || got[3].Value.Floor() != 110 || !got[3].Replayed || got[2].Value.Floor() != 111 {
 			h.Errorf("same ID twice in a batch: got %+v, want 110, 111 and replayed 110", got)
 		}
 		// A rejected operation does not consume its ID.
@@ -64,9 +64,9 @@ func testRequestIDs(h *harness) {
 		h.doAndCompare(deleteOp(name))
 		expect("retry after delete", add(name, 2, withID(id)), ok, 2, isReplay)
 		expect("retry did not recreate the counter", get(name), ok, 0, notReplay)
-		h.doAndCompare(op(quipu.KindDropTenant, ""))
+		h.doAndCompare(op(store.KindDropTenant, ""))
 		expect("retry after dropTenant", add(name, 2, withID(id)), ok, 2, isReplay)
-		h.doAndCompare(sampleOp(quipu.KindDropAll, ""))
+		h.doAndCompare(sampleOp(store.KindDropAll, ""))
 		expect("retry after dropAll", add(name, 2, withID(id)), ok, 2, isReplay)
 		// An applied operation consumes its ID even if it changes nothing.
 		if id.IsUUIDv7 {

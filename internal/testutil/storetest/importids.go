@@ -4,7 +4,7 @@ import (
 	"context"
 	"time"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/ledger/model"
 	"github.com/quipudb/quipu/internal/store"
 )
@@ -31,7 +31,7 @@ func (h *harness) newModelCluster(lag time.Duration) *modelCluster {
 	return c
 }
 
-func (c *modelCluster) Load(context.Context, []quipu.Op) error { return nil }
+func (c *modelCluster) Load(context.Context, []store.Op) error { return nil }
 
 func (c *modelCluster) Submit(b *store.Batch, done func(*store.Batch)) {
 	c.seq++
@@ -45,12 +45,12 @@ type submitter interface {
 }
 
 // submitOne runs one operation without comparing the result with the model.
-func submitOne(s submitter, o quipu.Op) quipu.Result {
+func submitOne(s submitter, o store.Op) store.Result {
 	b, done := newBatch(o), make(chan struct{})
 	s.Submit(b, func(*store.Batch) { close(done) })
 	<-done
 	if b.Code != quipu.CodeOK {
-		return quipu.Result{Code: b.Code}
+		return store.Result{Code: b.Code}
 	}
 	return opResults(b)[0].Result
 }
@@ -84,11 +84,11 @@ func testImportedIDs(h *harness) {
 	list := func(cursor string) (store.UsedIDPage, error) { return source.UsedIDs(cursor, 3), nil }
 	importIDs := func(ids []store.UsedID) (int, error) { return h.store.ImportIDs(h.Context(), ids) }
 	id := func() option { return withID(h.ids.Next()) }
-	groupIDs := [3]quipu.RequestID{}
+	groupIDs := [3]store.RequestID{}
 	groupIDs[0] = h.ids.Next()
 	groupIDs[1], groupIDs[2] = groupIDs[0], groupIDs[0]
 	groupIDs[1].Ordinal, groupIDs[2].Ordinal = 1, 2
-	ops := []quipu.Op{
+	ops := []store.Op{
 		add("n", 2, id()), add("n", 5, id(), upper(9)), set("n", 3, id()), reset("n", id()), deleteOp("n", id()),
 		add("n", 1, withKey("opaque-key")),
 		expireOp("n", id(), withTTL(60_000)), inTenant("t", add("n", -1, id())), add("seven", 7, id()),
@@ -96,7 +96,7 @@ func testImportedIDs(h *harness) {
 		addItem("s", "b", withID(groupIDs[0])), addItem("s", "c", withID(groupIDs[1])),
 		removeItem("s", "a", id()), deleteOp("deleted", id()),
 	}
-	wantResults := make([]quipu.Result, len(ops))
+	wantResults := make([]store.Result, len(ops))
 	for i, o := range ops {
 		wantResults[i] = submitOne(source, o)
 		wantResults[i].Replayed = true
@@ -116,7 +116,7 @@ func testImportedIDs(h *harness) {
 			if o.Member != "" {
 				o.Member += "'"
 			} else {
-				o.Kind, o.Value = quipu.KindAdd, quipu.Int(o.Value.Whole+1)
+				o.Kind, o.Value = store.KindAdd, quipu.Int(o.Value.Floor()+1)
 			}
 			if got := submitOne(s, o); got.Code != quipu.CodeIDReused {
 				h.Errorf("different operation with the ID of %v on %s: got %+v, want id-reused", ops[i].Kind, o.Name, got)
@@ -125,7 +125,7 @@ func testImportedIDs(h *harness) {
 	}
 	checkRetries(h.store)
 	for _, name := range []string{"n", "seven", "s"} {
-		if got := submitOne(h.store, op(quipu.KindStat, name)); got.Existed {
+		if got := submitOne(h.store, op(store.KindStat, name)); got.Existed {
 			h.Errorf("%s: got %+v, want the name to be absent", name, got)
 		}
 	}
@@ -139,13 +139,13 @@ func testImportedIDs(h *harness) {
 			h.Errorf("items with ordinals 0 and %d: got %v, %+v; want %v for both", last, b.Code, b.Results, want)
 		}
 	}
-	if got := submitOne(h.store, add("n", 4, id())); got.Code != quipu.CodeOK || got.Value.Whole != 4 || got.Replayed {
+	if got := submitOne(h.store, add("n", 4, id())); got.Code != quipu.CodeOK || got.Value.Floor() != 4 || got.Replayed {
 		h.Errorf("new operation: got %+v, want value 4 and no replay", got)
 	}
 
 	// Export both the imported IDs and the store's own IDs to a third cluster.
 	target := h.newModelCluster(0)
-	localOps := []quipu.Op{
+	localOps := []store.Op{
 		add("local", 2, id()), add("local", 5, id(), upper(9)), set("local", 3, id()), reset("local", id()),
 		add("local", 4, withKey("local-key")), deleteOp("local", id()),
 		addItem("set", "a", id()), addItem("set", "b", id()), removeItem("set", "a", id()),
@@ -172,7 +172,7 @@ func testImportedIDRetention(h *harness) {
 	uuid, opaque := add("uuid", 1, withID(idAt(epoch-half.Milliseconds(), 1))), add("plain", 1, withKey("key"))
 	old := add("old", 1, withKey("old"))
 	// half+1 differs from half only because map keys must be distinct.
-	for lag, o := range map[time.Duration]quipu.Op{half: uuid, half + 1: opaque, retention: old} {
+	for lag, o := range map[time.Duration]store.Op{half: uuid, half + 1: opaque, retention: old} {
 		source := h.newModelCluster(lag)
 		submitOne(source, o)
 		page := source.UsedIDs("", 1)
@@ -185,7 +185,7 @@ func testImportedIDRetention(h *harness) {
 			h.Errorf("ID used %v ago: imported %d of %d, %v; want %d of 1", lag, n, len(page.IDs), err, want)
 		}
 	}
-	expect := func(label string, o quipu.Op, code quipu.Code, replayed bool) {
+	expect := func(label string, o store.Op, code quipu.Code, replayed bool) {
 		h.Helper()
 		if got := submitOne(h.store, o); got.Code != code || got.Replayed != replayed {
 			h.Errorf("%s: got %+v, want %v with Replayed=%v", label, got, code, replayed)

@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"strings"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/store"
 )
 
@@ -12,7 +12,7 @@ import (
 // checks that deleted names and dropped tenants disappear from listings.
 func testLists(h *harness) {
 	const numCounters = 57
-	var ops []quipu.Op
+	var ops []store.Op
 	for i := range numCounters {
 		ops = append(ops, set(fmt.Sprintf("c%02d", i), int64(i)))
 	}
@@ -29,7 +29,7 @@ func testLists(h *harness) {
 	for _, limit := range []int{1, 2, 7, total - 1, total, total + 1} {
 		for _, prefix := range []string{"", "c", "c0", "c1", "x", "é", "\U0010ffff", "none"} {
 			// KindNone lists names of all kinds.
-			for _, kind := range []quipu.NameKind{quipu.KindNone, quipu.KindCounter, quipu.KindItems} {
+			for _, kind := range []store.NameKind{store.KindNone, store.KindCounter, store.KindItems} {
 				h.checkList(store.ListRequest{Tenant: quipu.DefaultTenant, Prefix: prefix, Kind: kind, Limit: limit})
 			}
 			h.checkList(store.ListRequest{Target: store.ListTenants, Prefix: prefix, Limit: limit})
@@ -53,13 +53,13 @@ func testLists(h *harness) {
 		h.doAndCompare(deleteOp(fmt.Sprintf("c%02d", i)))
 	}
 	h.checkState(quipu.DefaultTenant)
-	if d := h.doOne(op(quipu.KindDropTenant, "")); d.Old.Whole != int64(len(names)) {
-		h.Errorf("dropTenant deleted %d names, want %d", d.Old.Whole, len(names))
+	if d := h.doOne(op(store.KindDropTenant, "")); d.Old.Floor() != int64(len(names)) {
+		h.Errorf("dropTenant deleted %d names, want %d", d.Old.Floor(), len(names))
 	}
 	h.checkState(quipu.DefaultTenant, "other")
 	h.doAndCompare(inTenant("_node", set("survivor", 1)))
-	if d := h.doOne(sampleOp(quipu.KindDropAll, "")); d.Old.Whole != int64(len(names)) {
-		h.Errorf("dropAll deleted %d names, want %d", d.Old.Whole, len(names))
+	if d := h.doOne(sampleOp(store.KindDropAll, "")); d.Old.Floor() != int64(len(names)) {
+		h.Errorf("dropAll deleted %d names, want %d", d.Old.Floor(), len(names))
 	}
 	h.checkState(quipu.DefaultTenant, "other", "_node")
 	if got := h.checkList(store.ListRequest{Target: store.ListTenants, Limit: 10}); len(got) != 1 || got[0].Name != "_node" {

@@ -4,13 +4,13 @@ import (
 	"slices"
 	"time"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/store"
 )
 
 // newLimitedBatch is like newBatch, but limits the default tenant to maxNames names. It also returns a
 // reference to each operation.
-func newLimitedBatch(maxNames int64, ops ...quipu.Op) (*store.Batch, []store.OpRef) {
+func newLimitedBatch(maxNames int64, ops ...store.Op) (*store.Batch, []store.OpRef) {
 	b := newBatch()
 	b.MaxNames = func(tenant string) int64 { return map[string]int64{quipu.DefaultTenant: maxNames}[tenant] }
 	var refs []store.OpRef
@@ -23,19 +23,19 @@ func newLimitedBatch(maxNames int64, ops ...quipu.Op) (*store.Batch, []store.OpR
 // testNameLimit checks which writes succeed in a tenant that has reached its limit of names.
 func testNameLimit(h *harness) {
 	const ok, full = quipu.CodeOK, quipu.CodeTooManyNames
-	expect := func(step string, maxNames int64, ops []quipu.Op, want ...quipu.Code) {
+	expect := func(step string, maxNames int64, ops []store.Op, want ...quipu.Code) {
 		h.Helper()
 		b, refs := newLimitedBatch(maxNames, ops...)
 		h.submitAndCompare(b)
 		var got []quipu.Code
 		for i, ref := range refs {
-			got = append(got, b.Result(ref, ops[i].Value.Whole).Code)
+			got = append(got, b.Result(ref, ops[i].Value.Floor()).Code)
 		}
 		if !slices.Equal(got, want) {
 			h.Errorf("%s: got %v, want %v", step, got, want)
 		}
 	}
-	type ops = []quipu.Op
+	type ops = []store.Op
 	once, retried := add("gone", 1, withKey("once")), add("c", 1, withKey("retried"))
 	expect("filling", 2, ops{once, deleteOp("gone"), add("a", 1), addItem("s", "i")}, ok, ok, ok, ok)
 	expect("new names", 2, ops{set("c", 1), addItem("c", "i"), retried, add("c", 1), add("c", 2)}, full, full, full, full, full)
@@ -55,6 +55,6 @@ func testNameLimit(h *harness) {
 	expect("after a rollback", 3, ops{add("g", 1, withTTL(20)), add("h", 1)}, ok, full)
 	h.advanceAndSweep(20 * time.Millisecond)
 	expect("after a sweep", 3, ops{add("h", 1)}, ok)
-	expect("after a drop", 1, ops{op(quipu.KindDropTenant, ""), add("x", 1), add("y", 1)}, ok, ok, full)
+	expect("after a drop", 1, ops{op(store.KindDropTenant, ""), add("x", 1), add("y", 1)}, ok, ok, full)
 	h.checkState(quipu.DefaultTenant, "other")
 }

@@ -3,16 +3,17 @@ package storetest
 import (
 	"cmp"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
+	"github.com/quipudb/quipu/internal/store"
 )
 
 // option is a functional option for the operation constructors in this file.
-type option func(*quipu.Options)
+type option func(*store.Options)
 
-func op(kind quipu.Kind, name string, opts ...option) quipu.Op {
-	o := quipu.Op{Kind: kind, Tenant: quipu.DefaultTenant, Name: name}
+func op(kind store.Kind, name string, opts ...option) store.Op {
+	o := store.Op{Kind: kind, Tenant: quipu.DefaultTenant, Name: name}
 	if len(opts) > 0 {
-		o.Options = new(quipu.Options)
+		o.Options = new(store.Options)
 		for _, f := range opts {
 			f(o.Options)
 		}
@@ -20,94 +21,94 @@ func op(kind quipu.Kind, name string, opts ...option) quipu.Op {
 	return o
 }
 
-func add(name string, delta int64, opts ...option) quipu.Op {
-	o := op(quipu.KindAdd, name, opts...)
+func add(name string, delta int64, opts ...option) store.Op {
+	o := op(store.KindAdd, name, opts...)
 	o.Value = quipu.Int(delta)
 	return o
 }
 
-func set(name string, value int64, opts ...option) quipu.Op {
-	o := op(quipu.KindSet, name, opts...)
+func set(name string, value int64, opts ...option) store.Op {
+	o := op(store.KindSet, name, opts...)
 	o.Value = quipu.Int(value)
 	return o
 }
 
-func item(kind quipu.Kind, name, id string, opts ...option) quipu.Op {
+func item(kind store.Kind, name, id string, opts ...option) store.Op {
 	o := op(kind, name, opts...)
 	o.Member = id
 	return o
 }
 
-func addItem(name, id string, opts ...option) quipu.Op {
-	return item(quipu.KindAddItem, name, id, opts...)
+func addItem(name, id string, opts ...option) store.Op {
+	return item(store.KindAddItem, name, id, opts...)
 }
 
-func removeItem(name, id string, opts ...option) quipu.Op {
-	return item(quipu.KindRemoveItem, name, id, opts...)
+func removeItem(name, id string, opts ...option) store.Op {
+	return item(store.KindRemoveItem, name, id, opts...)
 }
 
-func get(name string) quipu.Op                      { return op(quipu.KindGet, name) }
-func reset(name string, opts ...option) quipu.Op    { return op(quipu.KindReset, name, opts...) }
-func deleteOp(name string, opts ...option) quipu.Op { return op(quipu.KindDelete, name, opts...) }
-func expireOp(name string, opts ...option) quipu.Op { return op(quipu.KindExpire, name, opts...) }
+func get(name string) store.Op                      { return op(store.KindGet, name) }
+func reset(name string, opts ...option) store.Op    { return op(store.KindReset, name, opts...) }
+func deleteOp(name string, opts ...option) store.Op { return op(store.KindDelete, name, opts...) }
+func expireOp(name string, opts ...option) store.Op { return op(store.KindExpire, name, opts...) }
 
-func inTenant(tenant string, o quipu.Op) quipu.Op {
+func inTenant(tenant string, o store.Op) store.Op {
 	o.Tenant = tenant
 	return o
 }
 
-func withID(id quipu.RequestID) option { return func(o *quipu.Options) { o.ID = id } }
-func withKey(key string) option        { return withID(quipu.RequestID{Key: key}) }
-func upper(n int64) option             { return func(o *quipu.Options) { o.Upper = new(quipu.Int(n)) } }
-func lower(n int64) option             { return func(o *quipu.Options) { o.Lower = new(quipu.Int(n)) } }
-func saturate() option                 { return func(o *quipu.Options) { o.Saturate = true } }
-func clamp() option                    { return func(o *quipu.Options) { o.Clamp = true } }
-func replace() option                  { return func(o *quipu.Options) { o.Replace = true } }
-func ifExists() option                 { return func(o *quipu.Options) { o.If.Kind = quipu.IfExists } }
+func withID(id store.RequestID) option { return func(o *store.Options) { o.ID = id } }
+func withKey(key string) option        { return withID(store.RequestID{Key: key}) }
+func upper(n int64) option             { return func(o *store.Options) { o.Upper = new(quipu.Int(n)) } }
+func lower(n int64) option             { return func(o *store.Options) { o.Lower = new(quipu.Int(n)) } }
+func saturate() option                 { return func(o *store.Options) { o.Saturate = true } }
+func clamp() option                    { return func(o *store.Options) { o.Clamp = true } }
+func replace() option                  { return func(o *store.Options) { o.Replace = true } }
+func ifExists() option                 { return func(o *store.Options) { o.If.Kind = store.IfExists } }
 
 func ifRevision(r uint64) option {
-	return func(o *quipu.Options) { o.If = quipu.Precondition{Kind: quipu.IfRevision, Revision: r} }
+	return func(o *store.Options) { o.If = store.Precondition{Kind: store.IfRevision, Revision: r} }
 }
 
 func ifAbsent() option { return ifAbsentSince(0) }
 
 // ifAbsentSince requires that the name has not existed at any time since revision r.
 func ifAbsentSince(r uint64) option {
-	return func(o *quipu.Options) { o.If = quipu.Precondition{Kind: quipu.IfAbsent, Revision: r} }
+	return func(o *store.Options) { o.If = store.Precondition{Kind: store.IfAbsent, Revision: r} }
 }
 
-func requireKind(k quipu.NameKind) option { return func(o *quipu.Options) { o.RequireKind = k } }
+func requireKind(k store.NameKind) option { return func(o *store.Options) { o.RequireKind = k } }
 
-func withExpiry(x quipu.Expiry) option { return func(o *quipu.Options) { o.Expiry = x } }
+func withExpiry(x store.Expiry) option { return func(o *store.Options) { o.Expiry = x } }
 
 // withTTL sets a TTL in milliseconds.
-func withTTL(ms int64) option { return withExpiry(quipu.Expiry{Mode: quipu.ExpirySet, Ms: ms}) }
+func withTTL(ms int64) option { return withExpiry(store.Expiry{Mode: store.ExpirySet, Ms: ms}) }
 
-func removeExpiry() option { return withExpiry(quipu.Expiry{Mode: quipu.ExpiryRemove}) }
+func removeExpiry() option { return withExpiry(store.Expiry{Mode: store.ExpiryRemove}) }
 
 // sampleOp returns a valid operation of kind k.
-func sampleOp(k quipu.Kind, name string, opts ...option) quipu.Op {
+func sampleOp(k store.Kind, name string, opts ...option) store.Op {
 	o := op(k, name, opts...)
 	switch k {
-	case quipu.KindHasItem, quipu.KindAddItem, quipu.KindRemoveItem, quipu.KindGetField, quipu.KindRemoveField:
+	case store.KindHasItem, store.KindAddItem, store.KindRemoveItem, store.KindGetField, store.KindRemoveField:
 		o.Member = "i"
-	case quipu.KindAddField, quipu.KindSetField:
+	case store.KindAddField, store.KindSetField:
 		o.Member, o.Value = "i", quipu.Int(3)
-	case quipu.KindRename:
-		o.Options = cmp.Or(o.Options, new(quipu.Options))
+	case store.KindRename:
+		o.Options = cmp.Or(o.Options, new(store.Options))
 		o.Options.NewName = "renamed"
-	case quipu.KindAdd, quipu.KindSet:
+	case store.KindAdd, store.KindSet:
 		o.Value = quipu.Int(3)
-	case quipu.KindExpire:
+	case store.KindExpire:
 		if o.Options == nil {
-			o.Options = new(quipu.Options)
+			o.Options = new(store.Options)
 		}
-		if o.Options.Expiry.Mode == quipu.ExpiryKeep {
-			o.Options.Expiry = quipu.Expiry{Mode: quipu.ExpirySet, Ms: 60_000_000}
+		if o.Options.Expiry.Mode == store.ExpiryKeep {
+			o.Options.Expiry = store.Expiry{Mode: store.ExpirySet, Ms: 60_000_000}
 		}
-	case quipu.KindDropTenant:
+	case store.KindDropTenant:
 		o.Name = ""
-	case quipu.KindDropAll:
+	case store.KindDropAll:
 		o.Tenant, o.Name = "", ""
 	}
 	return o

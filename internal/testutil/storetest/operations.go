@@ -4,13 +4,13 @@ import (
 	"fmt"
 	"math"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/store"
 )
 
 // step is an operation and its expected result.
 type step struct {
-	op         quipu.Op
+	op         store.Op
 	code       quipu.Code
 	value, old int64
 	flags      resultFlags
@@ -53,13 +53,13 @@ func testBasicOperations(h *harness) {
 			{addItem("n", "a"), ok, 1, 0, changed},
 			{addItem("n", "a"), ok, 1, 1, found},
 			{addItem("n", "b"), ok, 2, 1, changed},
-			{item(quipu.KindHasItem, "n", "b"), ok, 2, 2, found},
-			{item(quipu.KindHasItem, "n", "c"), ok, 2, 2, none},
+			{item(store.KindHasItem, "n", "b"), ok, 2, 2, found},
+			{item(store.KindHasItem, "n", "c"), ok, 2, 2, none},
 			{removeItem("n", "c"), ok, 2, 2, none},
 			{removeItem("n", "a"), ok, 1, 2, changed | found},
-			{op(quipu.KindCount, "n"), ok, 1, 1, none},
+			{op(store.KindCount, "n"), ok, 1, 1, none},
 			{removeItem("n", "b"), ok, 0, 1, changed | found},
-			{op(quipu.KindCount, "n"), ok, 0, 0, none},
+			{op(store.KindCount, "n"), ok, 0, 0, none},
 			{add("n", 1), ok, 1, 0, changed}, // an empty set no longer exists, so the name can become a counter
 		}},
 		{"wrong kind", []step{
@@ -68,12 +68,12 @@ func testBasicOperations(h *harness) {
 			{get("n"), quipu.CodeWrongKind, 1, 1, none},
 			{set("n", 1), quipu.CodeWrongKind, 1, 1, none},
 			{reset("n"), quipu.CodeWrongKind, 1, 1, none},
-			{deleteOp("n", requireKind(quipu.KindCounter)), quipu.CodeWrongKind, 1, 1, none},
+			{deleteOp("n", requireKind(store.KindCounter)), quipu.CodeWrongKind, 1, 1, none},
 			{set("n", 7, replace()), ok, 7, 0, changed},
 			{addItem("n", "a"), quipu.CodeWrongKind, 7, 7, none},
 			{removeItem("n", "a"), quipu.CodeWrongKind, 7, 7, none},
-			{op(quipu.KindCount, "n"), quipu.CodeWrongKind, 7, 7, none},
-			{item(quipu.KindHasItem, "n", "a"), quipu.CodeWrongKind, 7, 7, none},
+			{op(store.KindCount, "n"), quipu.CodeWrongKind, 7, 7, none},
+			{item(store.KindHasItem, "n", "a"), quipu.CodeWrongKind, 7, 7, none},
 			{get("n"), ok, 7, 7, none},
 		}},
 		{"overflow", []step{
@@ -136,7 +136,7 @@ func (h *harness) checkSteps(tenant string, steps []step) {
 	for i, s := range steps {
 		got := h.doOne(inTenant(tenant, s.op))
 		wrongFlags := got.Changed != (s.flags&changed != 0) || got.MemberExisted != (s.flags&found != 0)
-		if got.Code != s.code || got.Value.Whole != s.value || got.Old.Whole != s.old || wrongFlags {
+		if got.Code != s.code || got.Value.Floor() != s.value || got.Old.Floor() != s.old || wrongFlags {
 			h.Errorf("%s, step %d (%v): got %+v\nwant %+v", tenant, i, s.op.Kind, got, s)
 		}
 	}
@@ -149,7 +149,7 @@ func testRevisions(h *harness) {
 	if got := h.doOne(add("revision", 1, ifRevision(r))); got.Code != ok || got.Revision <= r {
 		h.Errorf("add at current revision %d: got %+v, want success with a higher revision", r, got)
 	}
-	if got := h.doOne(add("revision", 1, ifRevision(r))); got.Code != quipu.CodePrecondition || got.Value.Whole != 2 {
+	if got := h.doOne(add("revision", 1, ifRevision(r))); got.Code != quipu.CodePrecondition || got.Value.Floor() != 2 {
 		h.Errorf("add at outdated revision %d: got %+v, want precondition-failed with value 2", r, got)
 	}
 	// IfAbsent with a revision detects that the name was created and deleted in the meantime.
@@ -162,9 +162,9 @@ func testRevisions(h *harness) {
 }
 
 // kinds returns all operation kinds except KindImportID and calls, which have their own cases.
-func kinds() []quipu.Kind {
-	all := []quipu.Kind{store.KindSweep}
-	for k := quipu.Kind(1); k.Valid(); k++ {
+func kinds() []store.Kind {
+	all := []store.Kind{store.KindSweep}
+	for k := store.Kind(1); k.Valid(); k++ {
 		all = append(all, k)
 	}
 	return all
@@ -175,7 +175,7 @@ func testEveryKind(h *harness) {
 	for _, k := range kinds() {
 		h.checkKind(k)
 		// Discard all names and IDs to keep the model small.
-		h.doAndCompare(sampleOp(quipu.KindDropAll, ""))
+		h.doAndCompare(sampleOp(store.KindDropAll, ""))
 		h.advanceAndSweep(2 * retention)
 	}
 }
@@ -195,7 +195,7 @@ const shortStride = 7
 // checkKind compares the store with the model for one kind of operation, across all combinations of
 // options, initial state, precondition and request ID (none, UUIDv7 or opaque key). It retries each
 // operation that has an ID, and then reuses the ID for a different operation.
-func (h *harness) checkKind(k quipu.Kind) {
+func (h *harness) checkKind(k store.Kind) {
 	caseNum := 0
 	for _, variant := range optionVariants(k) {
 		for _, setup := range initialStates {
@@ -208,12 +208,12 @@ func (h *harness) checkKind(k quipu.Kind) {
 					name := fmt.Sprint("n", caseNum)
 					h.doAndCompare(setup(name)...)
 					o := sampleOp(k, name, variant...)
-					if k == quipu.KindDropTenant || k == quipu.KindDropAll {
+					if k == store.KindDropTenant || k == store.KindDropAll {
 						if precondition > 0 {
 							continue // drops cannot have a precondition
 						}
 					} else {
-						stat := h.checkRead(op(quipu.KindStat, name))[0]
+						stat := h.checkRead(op(store.KindStat, name))[0]
 						setPrecondition(&o, precondition, stat.Revision)
 					}
 					if k.IsRead() && idForm != noID {
@@ -223,7 +223,7 @@ func (h *harness) checkKind(k quipu.Kind) {
 					case uuidID:
 						setID(&o, h.ids.Next())
 					case opaqueID:
-						setID(&o, quipu.RequestID{Key: fmt.Sprint("key", caseNum)})
+						setID(&o, store.RequestID{Key: fmt.Sprint("key", caseNum)})
 					}
 					h.doAndCompare(o)
 					if idForm != noID {
@@ -232,15 +232,15 @@ func (h *harness) checkKind(k quipu.Kind) {
 							continue // IDs are scoped to a name, and a drop has none
 						}
 						// Reuse the ID for a different operation.
-						other := sampleOp(quipu.KindReset, name)
-						if k == quipu.KindReset {
-							other.Kind = quipu.KindDelete
+						other := sampleOp(store.KindReset, name)
+						if k == store.KindReset {
+							other.Kind = store.KindDelete
 						}
 						other.Tenant, other.Name = o.Tenant, o.Name
 						setID(&other, o.Options.ID)
 						h.doAndCompare(other)
 					}
-					h.checkRead(op(quipu.KindStat, name), get(name), op(quipu.KindCount, name), item(quipu.KindHasItem, name, "i"), getField(name, "i"))
+					h.checkRead(op(store.KindStat, name), get(name), op(store.KindCount, name), item(store.KindHasItem, name, "i"), getField(name, "i"))
 				}
 			}
 		}
@@ -249,62 +249,62 @@ func (h *harness) checkKind(k quipu.Kind) {
 }
 
 // Each function in initialStates returns the operations that put a name into one state under test.
-var initialStates = []func(name string) []quipu.Op{
-	func(string) []quipu.Op { return nil },
-	func(name string) []quipu.Op { return []quipu.Op{set(name, 5)} },
-	func(name string) []quipu.Op { return []quipu.Op{set(name, 5, withTTL(10_000_000))} },
-	func(name string) []quipu.Op { return []quipu.Op{addItem(name, "i")} },
-	func(name string) []quipu.Op { return []quipu.Op{addItem(name, "i"), addItem(name, "j")} },
-	func(name string) []quipu.Op { return []quipu.Op{setField(name, "i", 5)} },
+var initialStates = []func(name string) []store.Op{
+	func(string) []store.Op { return nil },
+	func(name string) []store.Op { return []store.Op{set(name, 5)} },
+	func(name string) []store.Op { return []store.Op{set(name, 5, withTTL(10_000_000))} },
+	func(name string) []store.Op { return []store.Op{addItem(name, "i")} },
+	func(name string) []store.Op { return []store.Op{addItem(name, "i"), addItem(name, "j")} },
+	func(name string) []store.Op { return []store.Op{setField(name, "i", 5)} },
 }
 
 // numPreconditions is the number of variants in setPrecondition. Variant 0 is no precondition.
 const numPreconditions = 6
 
-func setPrecondition(o *quipu.Op, n int, revision uint64) {
+func setPrecondition(o *store.Op, n int, revision uint64) {
 	if n == 0 {
 		return
 	}
-	c := []quipu.Precondition{
-		{Kind: quipu.IfExists}, {Kind: quipu.IfAbsent}, {Kind: quipu.IfAbsent, Revision: revision},
-		{Kind: quipu.IfRevision, Revision: revision}, {Kind: quipu.IfRevision, Revision: revision + 1},
+	c := []store.Precondition{
+		{Kind: store.IfExists}, {Kind: store.IfAbsent}, {Kind: store.IfAbsent, Revision: revision},
+		{Kind: store.IfRevision, Revision: revision}, {Kind: store.IfRevision, Revision: revision + 1},
 	}[n-1]
 	if o.Options == nil {
-		o.Options = new(quipu.Options)
+		o.Options = new(store.Options)
 	}
 	o.Options.If = c
 }
 
-func setID(o *quipu.Op, id quipu.RequestID) {
+func setID(o *store.Op, id store.RequestID) {
 	if o.Options == nil {
-		o.Options = new(quipu.Options)
+		o.Options = new(store.Options)
 	}
 	o.Options.ID = id
 }
 
 // optionVariants returns the options to test with kind k, other than request IDs and preconditions.
-func optionVariants(k quipu.Kind) [][]option {
+func optionVariants(k store.Kind) [][]option {
 	v := [][]option{nil}
 	switch k {
-	case quipu.KindAdd:
+	case store.KindAdd:
 		v = append(v, []option{upper(6)}, []option{upper(6), saturate()}, []option{lower(9)}, []option{lower(9), saturate()},
 			[]option{lower(9), clamp()}, []option{withTTL(5_000_000)}, []option{withTTL(-1)}, []option{removeExpiry()})
-	case quipu.KindSet:
-		v = append(v, []option{replace()}, []option{requireKind(quipu.KindItems)},
+	case store.KindSet:
+		v = append(v, []option{replace()}, []option{requireKind(store.KindItems)},
 			[]option{withTTL(5_000_000)}, []option{replace(), withTTL(-1)})
-	case quipu.KindReset:
+	case store.KindReset:
 		v = append(v, []option{withTTL(5_000_000)}, []option{removeExpiry()})
-	case quipu.KindDelete, quipu.KindStat:
-		v = append(v, []option{requireKind(quipu.KindCounter)}, []option{requireKind(quipu.KindItems)},
-			[]option{requireKind(quipu.KindHash)})
-	case quipu.KindSetField, quipu.KindRename:
+	case store.KindDelete, store.KindStat:
+		v = append(v, []option{requireKind(store.KindCounter)}, []option{requireKind(store.KindItems)},
+			[]option{requireKind(store.KindHash)})
+	case store.KindSetField, store.KindRename:
 		v = append(v, []option{ifItemAbsent()})
-	case quipu.KindExpire:
-		v = append(v, []option{removeExpiry()}, []option{withTTL(-1)}, []option{requireKind(quipu.KindItems), withTTL(5_000_000)})
-		for cond := quipu.ExpiryIfNone; cond <= quipu.ExpiryIfSooner; cond++ {
+	case store.KindExpire:
+		v = append(v, []option{removeExpiry()}, []option{withTTL(-1)}, []option{requireKind(store.KindItems), withTTL(5_000_000)})
+		for cond := store.ExpiryIfNone; cond <= store.ExpiryIfSooner; cond++ {
 			for _, ms := range []int64{5_000_000, 15_000_000} {
-				v = append(v, []option{withExpiry(quipu.Expiry{Mode: quipu.ExpirySet, Cond: cond, Ms: ms})},
-					[]option{withExpiry(quipu.Expiry{Mode: quipu.ExpirySet, Cond: cond, Ms: epoch + ms, Absolute: true, RequireExistingExpiry: true})})
+				v = append(v, []option{withExpiry(store.Expiry{Mode: store.ExpirySet, Cond: cond, Ms: ms})},
+					[]option{withExpiry(store.Expiry{Mode: store.ExpirySet, Cond: cond, Ms: epoch + ms, Absolute: true, RequireExistingExpiry: true})})
 			}
 		}
 	}
@@ -341,28 +341,28 @@ func testCoalescedAdds(h *harness) {
 		if want[i].code == quipu.CodeOK {
 			wantRevision = first + uint64(i)
 		}
-		if got.Code != want[i].code || got.Value.Whole != want[i].value || got.Revision != wantRevision {
+		if got.Code != want[i].code || got.Value.Floor() != want[i].value || got.Revision != wantRevision {
 			h.Errorf("add %d (delta %d): got %+v, want %v %d at revision %d", i, deltas[i], got, want[i].code, want[i].value, wantRevision)
 		}
 	}
 	// If the name is an item set, all adds in the record are rejected.
 	h.doAndCompare(addItem("set", "i"))
 	b = newBatch(add("set", 1), add("set", 1), add("set", 1))
-	if got := h.submitAndCompare(b)[0]; got.Code != quipu.CodeWrongKind || got.Value.Whole != 1 {
+	if got := h.submitAndCompare(b)[0]; got.Code != quipu.CodeWrongKind || got.Value.Floor() != 1 {
 		h.Errorf("coalesced adds on a set: got %+v, want wrong-kind with count 1", got)
 	}
 	// Adds are not coalesced across a read or an add with options.
 	b = newBatch(add("run", 1), add("run", 1), get("run"), add("run", 1), add("run", 1, upper(3)), add("run", 1))
 	got := h.submitAndCompare(b)
-	if len(got) != 5 || got[1].Value.Whole != 2 || got[2].Value.Whole != 3 || got[3].Code != quipu.CodeOutOfBounds || got[4].Value.Whole != 4 {
+	if len(got) != 5 || got[1].Value.Floor() != 2 || got[2].Value.Floor() != 3 || got[3].Code != quipu.CodeOutOfBounds || got[4].Value.Floor() != 4 {
 		h.Errorf("interrupted adds: got %+v, want 5 records with results 2, 2, 3, out-of-bounds, 4", got)
 	}
 	// A large record that also creates the counter.
-	many := make([]quipu.Op, 10_000)
+	many := make([]store.Op, 10_000)
 	for i := range many {
 		many[i] = add("many", int64(i%3))
 	}
-	if got := h.doAndCompare(many...)[0]; got.Value.Whole != 9_999 || got.Existed {
+	if got := h.doAndCompare(many...)[0]; got.Value.Floor() != 9_999 || got.Existed {
 		h.Errorf("many adds: got %+v, want a new counter with value 9999", got)
 	}
 }

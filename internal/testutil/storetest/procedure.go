@@ -7,7 +7,7 @@ import (
 
 	"github.com/cespare/xxhash/v2"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/store"
 )
 
@@ -20,7 +20,7 @@ type Procedure struct {
 
 // Step is one call of store.Tx.Do or, if List is set, of store.Tx.List.
 type Step struct {
-	Ops          []quipu.Op
+	Ops          []store.Op
 	AllOrNothing bool
 	// AddPrevious adds the value of the previous result to the value of the first operation.
 	AddPrevious bool
@@ -31,13 +31,13 @@ type Step struct {
 // new value.
 func Increment(tenant, name string, delta int64) Procedure {
 	return Procedure{Steps: []Step{
-		{Ops: []quipu.Op{inTenant(tenant, get(name))}},
-		{Ops: []quipu.Op{inTenant(tenant, set(name, delta))}, AddPrevious: true},
+		{Ops: []store.Op{inTenant(tenant, get(name))}},
+		{Ops: []store.Op{inTenant(tenant, set(name, delta))}, AddPrevious: true},
 	}}
 }
 
 // Op returns a call of p that declares the names of its operations. id may be zero.
-func (p Procedure) Op(tenant string, id quipu.RequestID) quipu.Op {
+func (p Procedure) Op(tenant string, id store.RequestID) store.Op {
 	input, _ := json.Marshal(p) // cannot fail for these types
 	call := store.Call{Input: string(input)}
 	for _, step := range p.Steps {
@@ -47,9 +47,9 @@ func (p Procedure) Op(tenant string, id quipu.RequestID) quipu.Op {
 			}
 		}
 	}
-	o := quipu.Op{Kind: store.KindCall, Tenant: tenant, Options: &quipu.Options{ID: id}}
+	o := store.Op{Kind: store.KindCall, Tenant: tenant, Options: &store.Options{ID: id}}
 	store.SetPayload(&o, string(call.Append(nil)))
-	store.SetFingerprint(&o, xxhash.Sum64(input))
+	o.Options.Fingerprint = xxhash.Sum64(input)
 	if len(call.Names) > 0 {
 		o.Name = call.Names[0]
 	}
@@ -75,18 +75,18 @@ func (Evaluator) Evaluate(dst []byte, _ string, call *store.Call, tx store.Tx) (
 			continue
 		}
 		if step.AddPrevious {
-			step.Ops[0].Value.Whole += previous
+			step.Ops[0].Value = quipu.NewDecimal(step.Ops[0].Value.Floor()+previous, step.Ops[0].Value.Fraction())
 		}
-		results := make([]quipu.Result, len(step.Ops))
+		results := make([]store.Result, len(step.Ops))
 		tx.Do(step.Ops, step.AllOrNothing, results)
 		fmt.Fprint(seen, results)
-		previous = results[len(results)-1].Value.Whole
+		previous = results[len(results)-1].Value.Floor()
 	}
 	return fmt.Appendf(dst, "%d %x", previous, seen.Sum64()), !p.Abort
 }
 
 // callOp returns a call of a random procedure.
-func (g *Generator) callOp() quipu.Op {
+func (g *Generator) callOp() store.Op {
 	rng, tenant := g.Rand, pick(g.Rand, Tenants)
 	p := Procedure{Abort: rng.IntN(5) == 0}
 	for range rng.IntN(5) {
@@ -97,15 +97,15 @@ func (g *Generator) callOp() quipu.Op {
 				step.Ops = append(step.Ops, o)
 			}
 		}
-		step.AddPrevious = step.Ops[0].Kind == quipu.KindSet && rng.IntN(2) == 0
+		step.AddPrevious = step.Ops[0].Kind == store.KindSet && rng.IntN(2) == 0
 		p.Steps = append(p.Steps, step)
 		if rng.IntN(4) == 0 {
-			kind := pick(rng, []quipu.NameKind{quipu.KindItems, quipu.KindHash})
+			kind := pick(rng, []store.NameKind{store.KindItems, store.KindHash})
 			list := &store.ListRequest{Target: store.ListItems, Tenant: tenant, Name: step.Ops[0].Name, Kind: kind, Limit: 2}
 			p.Steps = append(p.Steps, Step{List: list})
 		}
 	}
-	var id quipu.RequestID
+	var id store.RequestID
 	if rng.IntN(3) == 0 {
 		id = g.id()
 	}

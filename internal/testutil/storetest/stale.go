@@ -4,7 +4,6 @@ import (
 	"context"
 	"time"
 
-	"github.com/quipudb/quipu"
 	"github.com/quipudb/quipu/internal/store"
 )
 
@@ -27,11 +26,11 @@ func (s staleStore) reader() store.Reader {
 	return r
 }
 
-func (s staleStore) TryRead(ops []quipu.Op, results []quipu.Result) bool {
+func (s staleStore) TryRead(ops []store.Op, results []store.Result) bool {
 	return s.reader().TryRead(ops, results)
 }
 
-func (s staleStore) Read(ctx context.Context, ops []quipu.Op, results []quipu.Result) error {
+func (s staleStore) Read(ctx context.Context, ops []store.Op, results []store.Result) error {
 	return s.reader().Read(ctx, ops, results)
 }
 
@@ -54,7 +53,7 @@ type currentStore struct {
 }
 
 // TryRead implements store.Reader.
-func (c currentStore) TryRead(ops []quipu.Op, results []quipu.Result) bool {
+func (c currentStore) TryRead(ops []store.Op, results []store.Result) bool {
 	done := make(chan error, 2)
 	c.WhenCurrent(time.Minute, func(err error) { done <- err })
 	if err := <-done; err != nil {

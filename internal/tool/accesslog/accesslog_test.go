@@ -14,7 +14,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/quipudb/quipu/client"
+	"github.com/quipudb/quipu/clients/go/client"
 	"github.com/quipudb/quipu/internal/api/httpapi"
 	"github.com/quipudb/quipu/internal/pool"
 	"github.com/quipudb/quipu/internal/store"
@@ -111,7 +111,7 @@ func checkCounters(t *testing.T, cfg Config, want map[string]int64, clients int6
 		if err != nil {
 			t.Fatal(err)
 		}
-		paths += c.Value.Whole
+		paths += c.Value.Floor()
 	}
 	if paths != want["requests"] {
 		t.Errorf("path counters sum to %d, want %d", paths, want["requests"])

@@ -13,7 +13,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/quipudb/quipu/client"
+	"github.com/quipudb/quipu/clients/go/client"
 )
 
 // faultyTransport is an http.RoundTripper that fails to connect while down is set.

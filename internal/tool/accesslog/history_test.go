@@ -8,8 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/quipudb/quipu"
-	"github.com/quipudb/quipu/client"
+	"github.com/quipudb/quipu/clients/go/client"
 	"github.com/quipudb/quipu/internal/metering"
 	"github.com/quipudb/quipu/internal/pool"
 	"github.com/quipudb/quipu/internal/store"
@@ -194,10 +193,10 @@ type deletingBackend struct {
 	once sync.Once
 }
 
-func (b *deletingBackend) Do(ctx context.Context, ops []quipu.Op, groups []store.Group, results []quipu.Result) {
-	if ops[0].Kind == quipu.KindSet && strings.HasSuffix(ops[0].Name, "/offset") {
+func (b *deletingBackend) Do(ctx context.Context, ops []store.Op, groups []store.Group, results []store.Result) {
+	if ops[0].Kind == store.KindSet && strings.HasSuffix(ops[0].Name, "/offset") {
 		b.once.Do(func() {
-			b.Pool.Do(ctx, []quipu.Op{{Kind: quipu.KindDropTenant, Tenant: ops[0].Tenant}}, nil, make([]quipu.Result, 1))
+			b.Pool.Do(ctx, []store.Op{{Kind: store.KindDropTenant, Tenant: ops[0].Tenant}}, nil, make([]store.Result, 1))
 		})
 	}
 	b.Pool.Do(ctx, ops, groups, results)

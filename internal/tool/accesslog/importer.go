@@ -8,9 +8,10 @@ import (
 	"io"
 	"time"
 
-	"github.com/quipudb/quipu"
-	"github.com/quipudb/quipu/client"
+	"github.com/quipudb/quipu/clients/go/client"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/metering"
+	"github.com/quipudb/quipu/internal/store"
 )
 
 // Config configures an import.
@@ -286,7 +287,7 @@ type calendar struct {
 	metering.Calendar
 	retention metering.Config
 	// check replaces Calendar.Watch. It fails if the calendar has changed since the read.
-	check quipu.Op
+	check store.Op
 }
 
 // fixCalendar returns the calendar of c's tenant, after fixing its time zone. c is nil in a dry run.
@@ -295,9 +296,9 @@ func fixCalendar(ctx context.Context, c *client.Client) (*calendar, error) {
 		return &calendar{Calendar: metering.Calendar{Tenant: quipu.DefaultTenant, Location: time.UTC}}, nil
 	}
 	// The revision is read first, so that the check also covers the read of the calendar.
-	check := quipu.Op{Kind: quipu.KindGetField, Name: metering.CalendarHash, Member: metering.ZoneField}
+	check := store.Op{Kind: store.KindGetField, Name: metering.CalendarHash, Member: metering.ZoneField}
 	hash, err := c.WithHidden().Do(ctx, check)
-	var stored client.Calendar
+	var stored quipu.Calendar
 	if err == nil {
 		stored, err = c.TimeZone(ctx)
 	}
@@ -309,7 +310,7 @@ func fixCalendar(ctx context.Context, c *client.Client) (*calendar, error) {
 	if err != nil {
 		return nil, fmt.Errorf("get the tenant's time zone: %w", err)
 	}
-	check.Options = &quipu.Options{If: quipu.Precondition{Kind: quipu.IfRevision, Revision: hash.Revision}}
+	check.Options = &store.Options{If: store.Precondition{Kind: store.IfRevision, Revision: hash.Revision}}
 	zone, err := metering.LoadZone(stored.TimeZone)
 	return &calendar{
 		Calendar: metering.Calendar{Tenant: c.Tenant(), Now: stored.Now, Location: zone, ClosedBefore: stored.ClosedBefore},

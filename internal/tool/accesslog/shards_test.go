@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/quipudb/quipu/client"
+	"github.com/quipudb/quipu/clients/go/client"
 	"github.com/quipudb/quipu/internal/testutil/memshards"
 	"github.com/quipudb/quipu/internal/testutil/memstore"
 )

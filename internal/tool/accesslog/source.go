@@ -11,8 +11,9 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/quipudb/quipu"
-	"github.com/quipudb/quipu/client"
+	"github.com/quipudb/quipu/clients/go/client"
+	"github.com/quipudb/quipu/clients/go/quipu"
+	"github.com/quipudb/quipu/internal/store"
 )
 
 // A log is identified only by its content, because names, inodes and compression all change. The server
@@ -77,9 +78,9 @@ func loadSource(ctx context.Context, c *client.Client, id string) (*source, erro
 	if c == nil {
 		return s, nil
 	}
-	results, err := c.Atomic(ctx, []quipu.Op{
-		{Kind: quipu.KindGet, Name: s.name("offset")},
-		{Kind: quipu.KindGet, Name: s.name("check")},
+	results, err := c.Atomic(ctx, []store.Op{
+		{Kind: store.KindGet, Name: s.name("offset")},
+		{Kind: store.KindGet, Name: s.name("check")},
 	})
 	if err != nil {
 		return nil, fmt.Errorf("read import position: %w", err)
@@ -87,7 +88,7 @@ func loadSource(ctx context.Context, c *client.Client, id string) (*source, erro
 	if !results[0].Existed {
 		return s, nil
 	}
-	s.offset, s.revision, s.sum = results[0].Value.Whole, results[0].Revision, uint64(results[1].Value.Whole)
+	s.offset, s.revision, s.sum = results[0].Value.Floor(), results[0].Revision, uint64(results[1].Value.Floor())
 	if s.offset < 0 {
 		return nil, fmt.Errorf("%w: counter %s is negative (%d)", ErrSourceMismatch, s.name("offset"), s.offset)
 	}
@@ -187,17 +188,17 @@ func (s *source) mismatch(r *record) error {
 
 // advance returns the operations that move the position to the end of a record. The first is the
 // compare-and-swap.
-func (s *source) advance(last *record, marks []string) []quipu.Op {
-	opts := &quipu.Options{If: quipu.Precondition{Kind: quipu.IfRevision, Revision: s.revision}}
+func (s *source) advance(last *record, marks []string) []store.Op {
+	opts := &store.Options{If: store.Precondition{Kind: store.IfRevision, Revision: s.revision}}
 	if s.revision == 0 {
-		opts.If = quipu.Precondition{Kind: quipu.IfAbsent}
+		opts.If = store.Precondition{Kind: store.IfAbsent}
 	}
-	ops := []quipu.Op{
-		{Kind: quipu.KindSet, Name: s.name("offset"), Value: quipu.Int(last.end()), Options: opts},
-		{Kind: quipu.KindSet, Name: s.name("check"), Value: quipu.Int(int64(last.sum))},
+	ops := []store.Op{
+		{Kind: store.KindSet, Name: s.name("offset"), Value: quipu.Int(last.end()), Options: opts},
+		{Kind: store.KindSet, Name: s.name("check"), Value: quipu.Int(int64(last.sum))},
 	}
 	for _, item := range marks {
-		ops = append(ops, quipu.Op{Kind: quipu.KindAddItem, Name: s.name("marks"), Member: item})
+		ops = append(ops, store.Op{Kind: store.KindAddItem, Name: s.name("marks"), Member: item})
 	}
 	return ops
 }

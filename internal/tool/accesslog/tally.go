@@ -6,7 +6,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/metering"
 	"github.com/quipudb/quipu/internal/naming"
@@ -79,12 +79,12 @@ type tally struct {
 }
 
 // newTally returns an empty tally for a batch that also holds the operations in position.
-func newTally(cfg *Config, c *calendar, position []quipu.Op, paths map[string]struct{}) *tally {
+func newTally(cfg *Config, c *calendar, position []store.Op, paths map[string]struct{}) *tally {
 	t := &tally{
 		ops: metering.NewTally(&c.Calendar, &c.retention), zone: cmp.Or(cfg.LogTimeZone, c.Location), closedBefore: c.ClosedBefore,
 		paths: paths, maxPaths: cfg.MaxPaths,
 	}
-	overhead := store.MaxEncodedOpSize(&quipu.Op{Tenant: c.Tenant, Options: new(quipu.Options)})
+	overhead := store.MaxEncodedOpSize(&store.Op{Tenant: c.Tenant, Options: new(store.Options)})
 	t.maxBytes = limit.ShardBatchBytes - store.MaxEncodedGroupSize(&store.Group{}) - reservedOps*(overhead+naming.MaxHiddenBytes)
 	for _, op := range position {
 		t.maxBytes -= overhead + len(op.Name) + len(op.Member)
@@ -103,7 +103,7 @@ func (t *tally) addUnparsed() {
 var one = quipu.Int(1)
 
 func (t *tally) addRequest(r *request) {
-	names, isError, hasClient := &statusNames[r.status], r.status >= 400, naming.IsValid(r.client)
+	names, isError, hasClient := &statusNames[r.status], r.status >= 400, quipu.IsValidName(r.client)
 	t.totals.Lines++
 	t.totals.Requests++
 	t.totals.Bytes += r.bytes
@@ -146,7 +146,7 @@ func (t *tally) pathCounter(path string) string {
 	if _, ok := t.paths[name]; ok && path != "" {
 		return name
 	}
-	if path == "" || len(t.paths) >= t.maxPaths || !naming.IsValid(name) {
+	if path == "" || len(t.paths) >= t.maxPaths || !quipu.IsValidName(name) {
 		return pathOther
 	}
 	t.paths[name] = struct{}{}
@@ -154,7 +154,7 @@ func (t *tally) pathCounter(path string) string {
 }
 
 // appendTo appends the tally's operations to ops. It must be called at most once.
-func (t *tally) appendTo(ops []quipu.Op) []quipu.Op {
+func (t *tally) appendTo(ops []store.Op) []store.Op {
 	add := func(name string, n int64) {
 		if n > 0 {
 			t.ops.Add(name, quipu.Int(n))

@@ -4,7 +4,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 )
 
 // timestamp is the time of a request. The zero value is unknown.
@@ -58,12 +58,13 @@ func parseTimestamp(s string) timestamp {
 
 // parseUnixTime parses a number of seconds, milliseconds, microseconds or nanoseconds.
 func parseUnixTime(s string) timestamp {
-	d, err := quipu.ParseDecimal(s)
-	for d.Whole >= maxUnixTime {
-		d.Whole /= 1000
+	d, err := quipu.RoundDecimal(s)
+	unix := d.Floor()
+	for unix >= maxUnixTime {
+		unix /= 1000
 	}
-	if err != nil || d.Whole < minUnixTime {
+	if err != nil || unix < minUnixTime {
 		return timestamp{}
 	}
-	return timestamp{unix: d.Whole}
+	return timestamp{unix: unix}
 }

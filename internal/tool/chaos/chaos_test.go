@@ -12,10 +12,11 @@ import (
 
 	"charm.land/lipgloss/v2"
 
-	"github.com/quipudb/quipu"
-	"github.com/quipudb/quipu/client"
+	"github.com/quipudb/quipu/clients/go/client"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/api/httpapi"
 	"github.com/quipudb/quipu/internal/pool"
+	"github.com/quipudb/quipu/internal/store"
 	"github.com/quipudb/quipu/internal/supervisor"
 	"github.com/quipudb/quipu/internal/testutil/memstore"
 	"github.com/quipudb/quipu/internal/testutil/poll"
@@ -49,7 +50,7 @@ func startServerAndClient(t *testing.T) *client.Client {
 func TestCheck(t *testing.T) {
 	for name, c := range map[string]struct {
 		clientOnly func(*tenant) // records writes that the server never applies
-		serverOnly quipu.Op      // is applied without being recorded
+		serverOnly store.Op      // is applied without being recorded
 		want       string
 	}{
 		"exact":           {},
@@ -63,19 +64,19 @@ func TestCheck(t *testing.T) {
 			want:       "visitor-00000 of blog was acknowledged but is missing",
 		},
 		"duplicated add": {
-			serverOnly: quipu.Op{Kind: quipu.KindAdd, Name: "hits/0", Value: quipu.Int(1)},
+			serverOnly: store.Op{Kind: store.KindAdd, Name: "hits/0", Value: quipu.Int(1)},
 			want:       "hits/0 of blog is 2, with 1 sent and 1 acknowledged",
 		},
 		"unsent item": {
-			serverOnly: quipu.Op{Kind: quipu.KindAddItem, Name: setName, Member: "visitor-00002"},
+			serverOnly: store.Op{Kind: store.KindAddItem, Name: setName, Member: "visitor-00002"},
 			want:       "visitor-00002 of blog was never sent",
 		},
 		"item outside the workload": {
-			serverOnly: quipu.Op{Kind: quipu.KindAddItem, Name: setName, Member: "x"},
+			serverOnly: store.Op{Kind: store.KindAddItem, Name: setName, Member: "x"},
 			want:       "x of blog was never sent",
 		},
 		"counter outside the workload": {
-			serverOnly: quipu.Op{Kind: quipu.KindAdd, Name: "x", Value: quipu.Int(1)},
+			serverOnly: store.Op{Kind: store.KindAdd, Name: "x", Value: quipu.Int(1)},
 			want:       "x of blog was never sent",
 		},
 	} {
@@ -85,13 +86,13 @@ func TestCheck(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			send := func(op quipu.Op) error {
+			send := func(op store.Op) error {
 				_, err := blog.writer.Do(t.Context(), op)
 				return err
 			}
 			for _, err := range []error{
-				blog.track(&blog.adds[0], func() error { return send(quipu.Op{Kind: quipu.KindAdd, Name: counterName(0), Value: quipu.Int(1)}) }),
-				blog.track(&blog.items[1], func() error { return send(quipu.Op{Kind: quipu.KindAddItem, Name: setName, Member: itemName(1)}) }),
+				blog.track(&blog.adds[0], func() error { return send(store.Op{Kind: store.KindAdd, Name: counterName(0), Value: quipu.Int(1)}) }),
+				blog.track(&blog.items[1], func() error { return send(store.Op{Kind: store.KindAddItem, Name: setName, Member: itemName(1)}) }),
 			} {
 				if err != nil {
 					t.Fatal(err)

@@ -4,15 +4,16 @@ import (
 	"context"
 	"errors"
 
-	"github.com/quipudb/quipu"
-	"github.com/quipudb/quipu/client"
+	"github.com/quipudb/quipu/clients/go/client"
+	"github.com/quipudb/quipu/clients/go/quipu"
+	"github.com/quipudb/quipu/internal/store"
 )
 
 // httpSender sends each batch of adds as one HTTP request.
 type httpSender struct {
 	client     *client.Client
 	requestIDs bool
-	ops        []quipu.Op // reused between batches
+	ops        []store.Op // reused between batches
 }
 
 func (h *httpSender) Close() { h.client.CloseIdle() }
@@ -20,9 +21,9 @@ func (h *httpSender) Close() { h.client.CloseIdle() }
 func (h *httpSender) add(ctx context.Context, names []string) (acknowledged, rejected int, err error) {
 	h.ops = h.ops[:0]
 	for _, name := range names {
-		op := quipu.Op{Kind: quipu.KindAdd, Name: name, Value: quipu.Int(1)}
+		op := store.Op{Kind: store.KindAdd, Name: name, Value: quipu.Int(1)}
 		if h.requestIDs {
-			op.Options = &quipu.Options{ID: h.client.NewID()}
+			op.Options = &store.Options{ID: h.client.NewID()}
 		}
 		h.ops = append(h.ops, op)
 	}

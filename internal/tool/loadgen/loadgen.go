@@ -12,9 +12,9 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/quipudb/quipu"
-	"github.com/quipudb/quipu/client"
+	"github.com/quipudb/quipu/clients/go/client"
 	"github.com/quipudb/quipu/internal/background"
+	"github.com/quipudb/quipu/internal/store"
 	"github.com/quipudb/quipu/internal/tool/workload"
 )
 
@@ -97,7 +97,7 @@ func (b *benchmark) newClient() (*client.Client, error) {
 func (b *benchmark) connect(ctx context.Context) (sender, error) {
 	if b.API == "resp" {
 		conn, err := DialRESP(ctx, &b.Config)
-		return respSender{conn, quipu.NewIDSource(nil)}, err
+		return respSender{conn, store.NewIDSource(nil)}, err
 	}
 	cl, err := b.newClient()
 	if err != nil {

@@ -11,8 +11,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/quipudb/quipu"
-	"github.com/quipudb/quipu/client"
+	"github.com/quipudb/quipu/clients/go/client"
+	"github.com/quipudb/quipu/internal/store"
 )
 
 // RESPConn pipelines writes on one Redis protocol connection, and reconnects after an I/O error. The
@@ -137,7 +137,7 @@ func appendCommand(dst []byte, args ...string) []byte {
 // respSender sends each batch of adds as one pipeline of INCR commands.
 type respSender struct {
 	*RESPConn
-	ids *quipu.IDSource
+	ids *store.IDSource
 }
 
 func (s respSender) add(ctx context.Context, names []string) (acknowledged, rejected int, err error) {

@@ -3,13 +3,13 @@ package migrate
 import (
 	"context"
 
-	"github.com/quipudb/quipu"
-	"github.com/quipudb/quipu/client"
+	"github.com/quipudb/quipu/clients/go/client"
+	"github.com/quipudb/quipu/internal/store"
 )
 
 // collection describes a kind of name that has members: an item set or a hash. An item is a member whose value is 0.
 type collection struct {
-	kind           quipu.NameKind
+	kind           store.NameKind
 	noun           string // for a member
 	listNames      func(context.Context, *client.Client) listing
 	listMembers    func(ctx context.Context, c *client.Client, name string) listing
@@ -18,8 +18,8 @@ type collection struct {
 
 func (m *migration) collections() []*collection {
 	return []*collection{
-		{quipu.KindItems, "item", listSets, listItems, &m.totals.Sets, &m.totals.Items},
-		{quipu.KindHash, "field", listHashes, listFields, &m.totals.Hashes, &m.totals.Fields},
+		{store.KindItems, "item", listSets, listItems, &m.totals.Sets, &m.totals.Items},
+		{store.KindHash, "field", listHashes, listFields, &m.totals.Hashes, &m.totals.Fields},
 	}
 }
 
@@ -56,7 +56,7 @@ func (m *migration) visitCollection(ctx context.Context, c *collection, source, 
 
 	m.countName(c.names, name)
 	if m.phase == Checking && m.mayWrite(target) { // no member can conflict
-		m.count(c.members, name, source.value.Whole)
+		m.count(c.members, name, source.value.Floor())
 		if target == nil {
 			return m.queueKindCheck(ctx, name, c.kind)
 		}
@@ -91,19 +91,19 @@ func (m *migration) visitCollection(ctx context.Context, c *collection, source, 
 
 // copyMember writes the difference between two members, either of which may be nil.
 func (m *migration) copyMember(ctx context.Context, c *collection, name string, source, target *entry) error {
-	op := quipu.Op{Kind: quipu.KindAddItem, Tenant: m.tenant, Name: name, Member: nameOf(source, target)}
+	op := store.Op{Kind: store.KindAddItem, Tenant: m.tenant, Name: name, Member: nameOf(source, target)}
 	switch {
-	case c.kind == quipu.KindHash && source == nil:
-		op.Kind = quipu.KindRemoveField
+	case c.kind == store.KindHash && source == nil:
+		op.Kind = store.KindRemoveField
 		return m.writer.putGuarded(ctx, op)
-	case c.kind == quipu.KindHash && target != nil:
-		op.Kind, op.Value = quipu.KindSetField, source.value
+	case c.kind == store.KindHash && target != nil:
+		op.Kind, op.Value = store.KindSetField, source.value
 		return m.writer.putGuarded(ctx, op)
-	case c.kind == quipu.KindHash:
-		op.Kind, op.Options = quipu.KindSetField, &quipu.Options{If: quipu.Precondition{Kind: quipu.IfItemAbsent}}
+	case c.kind == store.KindHash:
+		op.Kind, op.Options = store.KindSetField, &store.Options{If: store.Precondition{Kind: store.IfItemAbsent}}
 		op.Value = source.value
 	case source == nil:
-		op.Kind = quipu.KindRemoveItem
+		op.Kind = store.KindRemoveItem
 	}
 	return m.writer.put(ctx, op)
 }
@@ -130,7 +130,7 @@ func (m *migration) visitTTL(ctx context.Context, c *collection, source, target 
 	switch {
 	case m.phase == Copying && maySetTTL:
 		// The members must be written first, because only an existing name can be given a TTL.
-		op := quipu.Op{Kind: quipu.KindExpire, Tenant: m.tenant, Name: source.name, Options: expiryOptions(source, target)}
+		op := store.Op{Kind: store.KindExpire, Tenant: m.tenant, Name: source.name, Options: expiryOptions(source, target)}
 		return m.writer.putGuarded(ctx, op)
 	case m.phase == Copying, m.phase == Checking && maySetTTL:
 		return nil

@@ -8,9 +8,10 @@ import (
 	"strings"
 	"time"
 
-	"github.com/quipudb/quipu"
-	"github.com/quipudb/quipu/client"
+	"github.com/quipudb/quipu/clients/go/client"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/metering/scrape"
+	"github.com/quipudb/quipu/internal/store"
 )
 
 // entry is one element of a listing: a tenant, counter, item set, hash, item or field. A nil *entry means
@@ -88,14 +89,14 @@ func (e *entry) expiresSoon() bool {
 }
 
 // expiryOptions returns the options that give target the TTL of source, or nil if neither has a TTL.
-func expiryOptions(source, target *entry) *quipu.Options {
+func expiryOptions(source, target *entry) *store.Options {
 	switch {
 	case source.expireAtMs != 0:
-		return &quipu.Options{Expiry: quipu.Expiry{Mode: quipu.ExpirySet, Absolute: true, Ms: source.expireAtMs}}
+		return &store.Options{Expiry: store.Expiry{Mode: store.ExpirySet, Absolute: true, Ms: source.expireAtMs}}
 	case source.ttlMs != 0:
-		return &quipu.Options{Expiry: quipu.Expiry{Mode: quipu.ExpirySet, Ms: source.ttlMs}}
+		return &store.Options{Expiry: store.Expiry{Mode: store.ExpirySet, Ms: source.ttlMs}}
 	case target != nil && target.ttlMs != 0:
-		return &quipu.Options{Expiry: quipu.Expiry{Mode: quipu.ExpiryRemove}}
+		return &store.Options{Expiry: store.Expiry{Mode: store.ExpiryRemove}}
 	}
 	return nil
 }
@@ -110,13 +111,13 @@ func listTenants(ctx context.Context, c *client.Client) listing {
 }
 
 func listCounters(ctx context.Context, c *client.Client) listing {
-	return prepareHidden(toListing(c.Counters(ctx, ""), func(e client.Counter) entry {
+	return prepareHidden(toListing(c.Counters(ctx, ""), func(e quipu.Counter) entry {
 		return entry{name: e.Name, value: e.Value, ttlMs: e.TTLMs, revision: e.Revision, expireAtMs: e.ExpireAtMs}
 	}))
 }
 
 func listSets(ctx context.Context, c *client.Client) listing {
-	return prepareHidden(toListing(c.SetsWithItems(ctx), func(s client.ItemSet) entry {
+	return prepareHidden(toListing(c.SetsWithItems(ctx), func(s quipu.ItemSet) entry {
 		e := entry{name: s.Name, value: quipu.Int(s.Count), ttlMs: s.TTLMs, revision: s.Revision, expireAtMs: s.ExpireAtMs}
 		for _, item := range s.Items {
 			e.members = append(e.members, itemEntry(item))
@@ -126,7 +127,7 @@ func listSets(ctx context.Context, c *client.Client) listing {
 }
 
 func listHashes(ctx context.Context, c *client.Client) listing {
-	return prepareHidden(toListing(c.HashesWithFields(ctx), func(h client.Hash) entry {
+	return prepareHidden(toListing(c.HashesWithFields(ctx), func(h quipu.Hash) entry {
 		e := entry{name: h.Name, value: quipu.Int(h.Count), ttlMs: h.TTLMs, revision: h.Revision, expireAtMs: h.ExpireAtMs}
 		for _, field := range h.Fields {
 			e.members = append(e.members, fieldEntry(field))
@@ -163,8 +164,8 @@ func listFields(ctx context.Context, c *client.Client, hash string) listing {
 	return toListing(c.Fields(ctx, hash), fieldEntry)
 }
 
-func itemEntry(item string) entry     { return entry{name: item} }
-func fieldEntry(f client.Field) entry { return entry{name: f.Name, value: f.Value} }
+func itemEntry(item string) entry    { return entry{name: item} }
+func fieldEntry(f quipu.Field) entry { return entry{name: f.Name, value: f.Value} }
 
 func toListing[E any](seq iter.Seq2[E, error], convert func(E) entry) listing {
 	return func(yield func(entry, error) bool) {

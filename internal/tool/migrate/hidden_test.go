@@ -13,18 +13,19 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/quipudb/quipu"
-	"github.com/quipudb/quipu/client"
+	"github.com/quipudb/quipu/clients/go/client"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/metering/scrape"
 	"github.com/quipudb/quipu/internal/naming"
+	"github.com/quipudb/quipu/internal/store"
 	"github.com/quipudb/quipu/internal/testutil/poll"
 )
 
 const hidden = naming.HiddenPrefix
 
 // withFraction returns op with a quarter added to its value.
-func withFraction(op quipu.Op) quipu.Op {
-	op.Value = quipu.Decimal{Whole: op.Value.Whole, Fraction: quipu.FractionScale / 4}
+func withFraction(op store.Op) store.Op {
+	op.Value = quipu.NewDecimal(op.Value.Floor(), quipu.FractionScale/4)
 	return op
 }
 
@@ -43,7 +44,7 @@ func TestHiddenNames(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			from, to := newEmbedded(t), newTarget(t)
 			longest := hidden + strings.Repeat("<", naming.MaxHiddenBytes-1)
-			ops := []quipu.Op{withFraction(setCounter("t", "a", -1)), addItem("only", longest, "i")}
+			ops := []store.Op{withFraction(setCounter("t", "a", -1)), addItem("only", longest, "i")}
 			const n = batchOps + 10
 			for i := range n {
 				set := fmt.Sprint(hidden, "b/", i)
@@ -51,7 +52,7 @@ func TestHiddenNames(t *testing.T) {
 					addItem("t", set, "i"), expire("t", set, time.Hour))
 			}
 			from.mustDo(ops...)
-			reqs := &requests{ops: []quipu.Op{withFraction(addWithID("only", hidden+"q/x", 1, from.NewID()))}}
+			reqs := &requests{ops: []store.Op{withFraction(addWithID("only", hidden+"q/x", 1, from.NewID()))}}
 			reqs.results = from.runBatch(reqs.ops)
 
 			totals, differences, err := migrate(t, Config{From: from.Client, To: to.Client})
@@ -68,8 +69,8 @@ func TestHiddenNames(t *testing.T) {
 // TestUsage checks that the target has the source's time zone and history, and recognizes its events.
 func TestUsage(t *testing.T) {
 	ctx, from, to := t.Context(), newEmbedded(t), newTableStore(t)
-	events := []client.Event{
-		{ID: "1", Time: time.Now().Add(-48 * time.Hour), Name: "seconds", Value: &quipu.Decimal{Fraction: 1}},
+	events := []quipu.Event{
+		{ID: "1", Time: time.Now().Add(-48 * time.Hour), Name: "seconds", Value: new(quipu.NewDecimal(0, 1))},
 		{ID: "2", Name: "users", Item: "ada"},
 	}
 	_, zoneErr := from.SetTimeZone(ctx, "Asia/Kolkata")
@@ -79,7 +80,7 @@ func TestUsage(t *testing.T) {
 		t.Fatal(err, differences)
 	}
 	results, err := to.SendEvents(ctx, events...)
-	if err != nil || results[0].Status != client.EventDuplicate || results[1].Status != client.EventDuplicate {
+	if err != nil || results[0].Status != quipu.EventDuplicate || results[1].Status != quipu.EventDuplicate {
 		t.Errorf("retry of the events: got %+v, %v; want duplicates", results, err)
 	}
 	if calendar, err := to.TimeZone(ctx); err != nil || calendar.TimeZone != "Asia/Kolkata" {
@@ -97,12 +98,12 @@ func TestUsage(t *testing.T) {
 // TestQuotas checks that the target has the usage and the reservations of the source, and recognizes retries.
 func TestQuotas(t *testing.T) {
 	ctx, from, to := t.Context(), newEmbedded(t), newTableStore(t)
-	q, id := client.Quota{Name: "q", Step: "year", Limit: quipu.Int(9), StartDate: time.Now().UTC().Format(time.DateOnly)}, from.NewID()
-	amount := quipu.Decimal{Whole: 1, Fraction: 1}
+	q, id := quipu.Quota{Name: "q", Step: "year", Limit: quipu.Int(9), StartDate: time.Now().UTC().Format(time.DateOnly)}, from.NewID()
+	amount := quipu.NewDecimal(1, 1)
 	_, consumeErr := from.Consume(ctx, id, amount, q)
 	_, reserveErr := from.Reserve(ctx, "canceled", quipu.Int(3), time.Hour, q)
 	_, cancelErr := from.Settle(ctx, "canceled", quipu.Int(0))
-	credits := client.Quota{Name: "credits", Step: "total", Limit: quipu.Int(900), Amount: new(quipu.Int(500))}
+	credits := quipu.Quota{Name: "credits", Step: "total", Limit: quipu.Int(900), Amount: new(quipu.Int(500))}
 	want, openErr := from.Reserve(ctx, "open", quipu.Int(2), time.Hour, q, credits)
 	_, differences, err := migrate(t, Config{From: from.Client, To: to.Client})
 	if err := errors.Join(consumeErr, reserveErr, cancelErr, openErr, err); err != nil {
@@ -118,7 +119,7 @@ func TestQuotas(t *testing.T) {
 	if err != nil || !got.Replayed || !got.ExpiresAt.Equal(want.ExpiresAt) || got.Quotas[0].Remaining != want.Quotas[0].Remaining {
 		t.Errorf("retry of the open reservation: got %+v, %v; want %+v", got, err, want)
 	}
-	got, err = to.Settle(ctx, "open", quipu.Int(4), client.QuotaAmount{Name: "credits", Step: "total", Amount: quipu.Int(420)})
+	got, err = to.Settle(ctx, "open", quipu.Int(4), quipu.QuotaAmount{Name: "credits", Step: "total", Amount: quipu.Int(420)})
 	if err != nil || got.Quotas[0].Used.String() != "5.000000000000000001" || got.Quotas[0].Reserved.Sign() != 0 ||
 		got.Quotas[1].Remaining != quipu.Int(480) {
 		t.Errorf("settlement: got %+v, %v; want 4 and 420 more used, and nothing reserved", got, err)
@@ -155,7 +156,7 @@ func TestOTLP(t *testing.T) {
 
 // TestHiddenDifferences checks that a difference in a fraction or a hidden name is a conflict, which Mirror resolves.
 func TestHiddenDifferences(t *testing.T) {
-	type ops = []quipu.Op
+	type ops = []store.Op
 	counter := setCounter("t", hidden+"c", 1)
 	for want, row := range map[string]struct{ source, target ops }{
 		"t/a: 1.25 in the source, 1 in the target":          {ops{withFraction(setCounter("t", "a", 1))}, ops{setCounter("t", "a", 1)}},
@@ -229,7 +230,7 @@ func TestRecordsExpire(t *testing.T) {
 	for name, newTarget := range targets {
 		t.Run(name, func(t *testing.T) {
 			from, to := newEmbedded(t), newTarget(t)
-			var ops []quipu.Op
+			var ops []store.Op
 			for i := range batchOps {
 				ttl, set := time.Duration(1+i*7%batchOps)*2*time.Millisecond, fmt.Sprint(hidden, "b/", i)
 				ops = append(ops, withTTL(setCounter("t", fmt.Sprint(hidden, "e/", i), 1), ttl),
@@ -256,8 +257,8 @@ func TestRecordsExpire(t *testing.T) {
 func TestSetExpiresDuringCopy(t *testing.T) {
 	from, to := newEmbedded(t), newEmbedded(t)
 	const set = hidden + "b/x"
-	expiry := quipu.Expiry{Mode: quipu.ExpirySet, Absolute: true, Ms: time.Now().Add(50 * time.Second).UnixMilli()}
-	setExpiry := quipu.Op{Kind: quipu.KindExpire, Tenant: "t", Name: set, Options: &quipu.Options{Expiry: expiry}}
+	expiry := store.Expiry{Mode: store.ExpirySet, Absolute: true, Ms: time.Now().Add(50 * time.Second).UnixMilli()}
+	setExpiry := store.Op{Kind: store.KindExpire, Tenant: "t", Name: set, Options: &store.Options{Expiry: expiry}}
 	from.mustDo(addItem("t", set, "i"), addItem("t", set, "j"), setExpiry)
 	to.mustDo(addItem("t", set, "i"), setExpiry)
 	simulateExpiry := sync.OnceFunc(func() { to.mustDo(deleteOp("t", set)) })

@@ -6,8 +6,8 @@ import (
 	"slices"
 	"time"
 
-	"github.com/quipudb/quipu"
-	"github.com/quipudb/quipu/client"
+	"github.com/quipudb/quipu/clients/go/quipu"
+	"github.com/quipudb/quipu/internal/wire"
 )
 
 // idPageSize is the number of request IDs to list or import per call.
@@ -30,7 +30,7 @@ func (m *migration) syncRequestIDs(ctx context.Context) error {
 		if err != nil {
 			return fmt.Errorf("list the source's request IDs: %w", err)
 		}
-		ids := slices.DeleteFunc(page.IDs, func(id client.UsedID) bool {
+		ids := slices.DeleteFunc(page.IDs, func(id wire.UsedID) bool {
 			selected := len(m.cfg.Tenants) == 0 || slices.Contains(m.cfg.Tenants, id.Tenant)
 			return quipu.IsReserved(id.Tenant) || id.Tenant == "" || !selected
 		})

@@ -5,8 +5,9 @@ import (
 	"slices"
 	"testing"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/limit"
+	"github.com/quipudb/quipu/internal/store"
 )
 
 // TestTenantLimits checks that a migration stops at the target's name limit, and completes under rate limits.
@@ -21,7 +22,7 @@ func TestTenantLimits(t *testing.T) {
 	}
 	for _, c := range []*cluster{from, to} {
 		c.limits.Set(limit.PerTenant{"t": 20}, nil)
-		c.limits.Admit(slices.Repeat([]quipu.Op{{Tenant: "t"}}, 25)) // start in debt
+		c.limits.Admit(slices.Repeat([]store.Op{{Tenant: "t"}}, 25)) // start in debt
 	}
 	if _, err := Run(t.Context(), cfg); err != nil {
 		t.Fatal(err)

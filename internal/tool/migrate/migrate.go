@@ -25,10 +25,11 @@ import (
 	"strings"
 	"time"
 
-	"github.com/quipudb/quipu"
-	"github.com/quipudb/quipu/client"
+	"github.com/quipudb/quipu/clients/go/client"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/background"
 	"github.com/quipudb/quipu/internal/naming"
+	"github.com/quipudb/quipu/internal/store"
 )
 
 // Config configures a migration.
@@ -159,7 +160,7 @@ type migration struct {
 // as another kind.
 type kindCheck struct {
 	name string
-	kind quipu.NameKind
+	kind store.NameKind
 }
 
 func (m *migration) reportProgress() {
@@ -343,13 +344,13 @@ func (m *migration) visitCounter(ctx context.Context, source, target *entry) err
 	case sameEntry(source, target):
 		return nil
 	case m.phase == Checking && target == nil:
-		return m.queueKindCheck(ctx, name, quipu.KindCounter)
+		return m.queueKindCheck(ctx, name, store.KindCounter)
 	case m.phase == Copying && !m.mayWrite(target):
 		return nil // changed since the check; verification will report it
 	case m.phase == Copying && source == nil:
 		return m.deleteIfUnchanged(ctx, target)
 	case m.phase == Copying:
-		op := quipu.Op{Kind: quipu.KindSet, Tenant: m.tenant, Name: name, Value: source.value}
+		op := store.Op{Kind: store.KindSet, Tenant: m.tenant, Name: name, Value: source.value}
 		op.Options = ifUnchanged(target, expiryOptions(source, target))
 		return m.writer.put(ctx, op)
 	case m.phase == Checking && m.cfg.Mirror, expiresSoon(source, target):
@@ -362,19 +363,19 @@ func (m *migration) visitCounter(ctx context.Context, source, target *entry) err
 // ifUnchanged returns opts with the precondition that the target's name has not changed since it
 // was listed. Without it, a delayed request from an interrupted run could overwrite later updates by
 // clients.
-func ifUnchanged(target *entry, opts *quipu.Options) *quipu.Options {
+func ifUnchanged(target *entry, opts *store.Options) *store.Options {
 	if opts == nil {
-		opts = &quipu.Options{}
+		opts = &store.Options{}
 	}
-	opts.If = quipu.Precondition{Kind: quipu.IfAbsent}
+	opts.If = store.Precondition{Kind: store.IfAbsent}
 	if target != nil {
-		opts.If = quipu.Precondition{Kind: quipu.IfRevision, Revision: target.revision}
+		opts.If = store.Precondition{Kind: store.IfRevision, Revision: target.revision}
 	}
 	return opts
 }
 
 func (m *migration) deleteIfUnchanged(ctx context.Context, target *entry) error {
-	return m.writer.put(ctx, quipu.Op{Kind: quipu.KindDelete, Tenant: m.tenant, Name: target.name, Options: ifUnchanged(target, nil)})
+	return m.writer.put(ctx, store.Op{Kind: store.KindDelete, Tenant: m.tenant, Name: target.name, Options: ifUnchanged(target, nil)})
 }
 
 // mayWrite reports whether the migration may create, overwrite or delete the target entry.
@@ -384,7 +385,7 @@ func (m *migration) mayWrite(target *entry) bool { return target == nil || m.cfg
 const kindCheckBatchSize = 100
 
 // queueKindCheck queues a check that name does not exist in the target as a different kind.
-func (m *migration) queueKindCheck(ctx context.Context, name string, kind quipu.NameKind) error {
+func (m *migration) queueKindCheck(ctx context.Context, name string, kind store.NameKind) error {
 	m.kindChecks = append(m.kindChecks, kindCheck{name, kind})
 	if len(m.kindChecks) < kindCheckBatchSize {
 		return nil
@@ -394,16 +395,16 @@ func (m *migration) queueKindCheck(ctx context.Context, name string, kind quipu.
 
 // flushKindChecks runs the queued checks, and reports each name that has different kinds in the two clusters.
 func (m *migration) flushKindChecks(ctx context.Context) error {
-	var ops []quipu.Op
+	var ops []store.Op
 	for _, check := range m.kindChecks {
-		ops = append(ops, quipu.Op{Kind: quipu.KindGet, Name: check.name}, quipu.Op{Kind: quipu.KindGetField, Name: check.name, Member: "any"})
+		ops = append(ops, store.Op{Kind: store.KindGet, Name: check.name}, store.Op{Kind: store.KindGetField, Name: check.name, Member: "any"})
 	}
 	results, err := m.to.Batch(ctx, ops)
 	if err != nil {
 		return fmt.Errorf("read from the target: %w", err)
 	}
 	for i, check := range m.kindChecks {
-		kind := quipu.KindItems
+		kind := store.KindItems
 		switch asCounter, asHash := &results[2*i], &results[2*i+1]; {
 		case asCounter.Code.Retryable():
 			return fmt.Errorf("read %q from the target: %w", check.name, asCounter.Err())
@@ -412,9 +413,9 @@ func (m *migration) flushKindChecks(ctx context.Context) error {
 		case !asCounter.Existed:
 			continue
 		case asCounter.Code == quipu.CodeOK:
-			kind = quipu.KindCounter
+			kind = store.KindCounter
 		case asHash.Code == quipu.CodeOK:
-			kind = quipu.KindHash
+			kind = store.KindHash
 		}
 		if kind != check.kind {
 			m.reportEntry(check.name, "a %v in the source, a %v in the target", check.kind, kind)

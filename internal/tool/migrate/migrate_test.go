@@ -18,8 +18,8 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
-	"github.com/quipudb/quipu"
-	"github.com/quipudb/quipu/client"
+	"github.com/quipudb/quipu/clients/go/client"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/api/httpapi"
 	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/metering/quota"
@@ -96,7 +96,7 @@ func newEmbeddedWithRetention(t *testing.T, retention time.Duration) *cluster {
 func newTableStore(t *testing.T) *cluster { return newCluster(t, oneshard.Open(t, nil)) }
 
 // mustDo runs ops and fails the test if any of them fails.
-func (c *cluster) mustDo(ops ...quipu.Op) {
+func (c *cluster) mustDo(ops ...store.Op) {
 	c.t.Helper()
 	results, err := c.WithHidden().Batch(c.t.Context(), ops)
 	if err != nil {
@@ -109,33 +109,33 @@ func (c *cluster) mustDo(ops ...quipu.Op) {
 	}
 }
 
-func setCounter(tenant, name string, value int64) quipu.Op {
-	return quipu.Op{Kind: quipu.KindSet, Tenant: tenant, Name: name, Value: quipu.Int(value)}
+func setCounter(tenant, name string, value int64) store.Op {
+	return store.Op{Kind: store.KindSet, Tenant: tenant, Name: name, Value: quipu.Int(value)}
 }
 
-func addItem(tenant, set, item string) quipu.Op {
-	return quipu.Op{Kind: quipu.KindAddItem, Tenant: tenant, Name: set, Member: item}
+func addItem(tenant, set, item string) store.Op {
+	return store.Op{Kind: store.KindAddItem, Tenant: tenant, Name: set, Member: item}
 }
 
 // setField sets a field to value plus a fraction.
-func setField(tenant, hash, field string, value int64) quipu.Op {
-	return withFraction(quipu.Op{Kind: quipu.KindSetField, Tenant: tenant, Name: hash, Member: field, Value: quipu.Int(value)})
+func setField(tenant, hash, field string, value int64) store.Op {
+	return withFraction(store.Op{Kind: store.KindSetField, Tenant: tenant, Name: hash, Member: field, Value: quipu.Int(value)})
 }
 
-func deleteOp(tenant, name string) quipu.Op {
-	return quipu.Op{Kind: quipu.KindDelete, Tenant: tenant, Name: name}
+func deleteOp(tenant, name string) store.Op {
+	return store.Op{Kind: store.KindDelete, Tenant: tenant, Name: name}
 }
 
-func expire(tenant, name string, ttl time.Duration) quipu.Op {
-	return withTTL(quipu.Op{Kind: quipu.KindExpire, Tenant: tenant, Name: name}, ttl)
+func expire(tenant, name string, ttl time.Duration) store.Op {
+	return withTTL(store.Op{Kind: store.KindExpire, Tenant: tenant, Name: name}, ttl)
 }
 
-func addWithID(tenant, name string, delta int64, id quipu.RequestID) quipu.Op {
-	return quipu.Op{Kind: quipu.KindAdd, Tenant: tenant, Name: name, Value: quipu.Int(delta), Options: &quipu.Options{ID: id}}
+func addWithID(tenant, name string, delta int64, id store.RequestID) store.Op {
+	return store.Op{Kind: store.KindAdd, Tenant: tenant, Name: name, Value: quipu.Int(delta), Options: &store.Options{ID: id}}
 }
 
-func withTTL(op quipu.Op, ttl time.Duration) quipu.Op {
-	op.Options = &quipu.Options{Expiry: quipu.Expiry{Mode: quipu.ExpirySet, Ms: ttl.Milliseconds()}}
+func withTTL(op store.Op, ttl time.Duration) store.Op {
+	op.Options = &store.Options{Expiry: store.Expiry{Mode: store.ExpirySet, Ms: ttl.Milliseconds()}}
 	return op
 }
 
@@ -197,7 +197,7 @@ func fill(c *cluster) Totals {
 		n = 1100
 	}
 	rng := rand.New(rand.NewPCG(1, 2))
-	var ops []quipu.Op
+	var ops []store.Op
 	for i := range n {
 		ops = append(ops, setCounter("default", fmt.Sprintf("path/%d ü", i), rng.Int64N(1e9)-5e8),
 			addItem("default", "items", fmt.Sprint("item ", i)), setField("default", "/", fmt.Sprint("field/", i), i-500))
@@ -206,7 +206,7 @@ func fill(c *cluster) Totals {
 		tenant := fmt.Sprintf("t/%d", i)
 		ops = append(ops, setCounter(tenant, "..", int64(i)),
 			addItem(tenant, "clients", "a"), addItem(tenant, "clients", "b"), addItem(tenant, "more", fmt.Sprint(i)),
-			quipu.Op{Kind: quipu.KindSetField, Tenant: tenant, Name: "h", Member: "zero"}, expire(tenant, "h", time.Hour))
+			store.Op{Kind: store.KindSetField, Tenant: tenant, Name: "h", Member: "zero"}, expire(tenant, "h", time.Hour))
 	}
 	c.mustDo(ops...)
 	return Totals{Tenants: 11, Counters: n + 10, Sets: 21, Items: n + 30, Hashes: 11, Fields: n + 10, Written: int64(len(ops))}
@@ -214,18 +214,18 @@ func fill(c *cluster) Totals {
 
 // requests holds operations with request IDs, and their original results.
 type requests struct {
-	ops     []quipu.Op
-	results []quipu.Result
+	ops     []store.Op
+	results []store.Result
 }
 
 // sendRequests runs more than a page of operations with request IDs.
 func sendRequests(c *cluster) *requests {
 	c.t.Helper()
-	ids := quipu.NewIDSource(nil)
+	ids := store.NewIDSource(nil)
 	r := &requests{}
-	appendWithID := func(op quipu.Op) {
+	appendWithID := func(op store.Op) {
 		if op.Options == nil {
-			op.Options = &quipu.Options{}
+			op.Options = &store.Options{}
 		}
 		op.Options.ID = ids.Next()
 		r.ops = append(r.ops, op)
@@ -235,22 +235,22 @@ func sendRequests(c *cluster) *requests {
 		rounds = 350
 	}
 	for i := range rounds {
-		appendWithID(quipu.Op{Kind: quipu.KindAdd, Tenant: "dedup", Name: "hot", Value: quipu.Int(int64(i))})
-		bounded := &quipu.Options{}
+		appendWithID(store.Op{Kind: store.KindAdd, Tenant: "dedup", Name: "hot", Value: quipu.Int(int64(i))})
+		bounded := &store.Options{}
 		if i%2 == 0 {
 			bounded.Upper = new(quipu.Int(5))
 		}
-		appendWithID(quipu.Op{Kind: quipu.KindAdd, Tenant: "dedup", Name: fmt.Sprint("cold/", i), Value: quipu.Int(3), Options: bounded})
+		appendWithID(store.Op{Kind: store.KindAdd, Tenant: "dedup", Name: fmt.Sprint("cold/", i), Value: quipu.Int(3), Options: bounded})
 		appendWithID(addItem("dedup", "set", fmt.Sprint(i)))
 	}
 	appendWithID(deleteOp("dedup", "cold/7"))
 	appendWithID(setField("dedup", "hash", "f", 1))
-	appendWithID(withFraction(quipu.Op{Kind: quipu.KindAddField, Tenant: "dedup", Name: "hash", Member: "f", Value: quipu.Int(-7)}))
+	appendWithID(withFraction(store.Op{Kind: store.KindAddField, Tenant: "dedup", Name: "hash", Member: "f", Value: quipu.Int(-7)}))
 	r.results = c.runBatch(r.ops)
 	return r
 }
 
-func (c *cluster) runBatch(ops []quipu.Op) []quipu.Result {
+func (c *cluster) runBatch(ops []store.Op) []store.Result {
 	c.t.Helper()
 	results, err := c.WithHidden().Batch(c.t.Context(), ops)
 	if err != nil {
@@ -269,8 +269,8 @@ func (r *requests) checkReplay(c *cluster) {
 		if alteredOps[i].Member != "" {
 			alteredOps[i].Member += "'"
 		} else {
-			alteredOps[i].Kind = quipu.KindAdd
-			alteredOps[i].Value.Whole++
+			alteredOps[i].Kind = store.KindAdd
+			alteredOps[i].Value, _ = alteredOps[i].Value.Add(quipu.Int(1))
 		}
 	}
 	for i, got := range c.runBatch(r.ops) {
@@ -414,7 +414,7 @@ func TestRoundTrip(t *testing.T) {
 // TestConflicts checks that each kind of conflict is reported and leaves the target unchanged.
 func TestConflicts(t *testing.T) {
 	t.Parallel()
-	type ops = []quipu.Op
+	type ops = []store.Op
 	for _, row := range []struct {
 		name           string
 		source, target ops
@@ -433,7 +433,7 @@ func TestConflicts(t *testing.T) {
 		{"counter instead of set", ops{addItem("t", "a", "j")}, ops{setCounter("t", "a", 1)},
 			"t/a: a set in the source, a counter in the target"},
 		{"different field", ops{setField("t", "h", "f", 1)},
-			ops{{Kind: quipu.KindSetField, Tenant: "t", Name: "h", Member: "f", Value: quipu.Int(1)}},
+			ops{{Kind: store.KindSetField, Tenant: "t", Name: "h", Member: "f", Value: quipu.Int(1)}},
 			`t/h: field "f" is 1.`},
 		{"extra field", ops{setField("t", "h", "f", 1)}, ops{setField("t", "h", "g", 1)}, `t/h: field "g" only in the target`},
 		{"extra hash", ops{setCounter("t", "a", 1)}, ops{setField("t", "h", "f", 1)}, "t/h: a hash of 1 fields only in the target"},
@@ -523,11 +523,11 @@ func TestExpiry(t *testing.T) {
 // TestSourceWriteAfterCopy checks that verification reports writes made to the source after the copy.
 func TestSourceWriteAfterCopy(t *testing.T) {
 	for _, row := range []struct {
-		write quipu.Op
+		write store.Op
 		want  string
 	}{
-		{quipu.Op{Kind: quipu.KindAdd, Tenant: "t", Name: "a", Value: quipu.Int(1)}, "t/a: 2 in the source, 1 in the target"},
-		{addWithID("t", "a", 0, quipu.NewIDSource(nil).Next()), "1 request IDs were used in the source"},
+		{store.Op{Kind: store.KindAdd, Tenant: "t", Name: "a", Value: quipu.Int(1)}, "t/a: 2 in the source, 1 in the target"},
+		{addWithID("t", "a", 0, store.NewIDSource(nil).Next()), "1 request IDs were used in the source"},
 		{deleteOp("t", "a"), "t/a: absent in the source, 1 in the target"},
 		{addItem("t", "s", "late"), `t/s: item "late" only in the source`},
 		{setCounter("u", "a", 1), "u/a: 1 in the source, absent in the target"},
@@ -575,7 +575,7 @@ func TestEmptyTenant(t *testing.T) {
 // TestOldRequestIDs checks that a target rejects an ID older than the retention even if it has never
 // seen the ID. A settle time longer than the retention therefore makes it safe to skip request IDs.
 func TestOldRequestIDs(t *testing.T) {
-	ids := quipu.NewIDSource(func() time.Time { return time.Now().Add(-24*time.Hour - time.Minute) })
+	ids := store.NewIDSource(func() time.Time { return time.Now().Add(-24*time.Hour - time.Minute) })
 	for name, newTarget := range targets {
 		to := newTarget(t)
 		_, err := to.Do(t.Context(), addWithID("t", "a", 1, ids.Next()))
@@ -643,7 +643,7 @@ func TestLostIDImportResponse(t *testing.T) {
 	write := func(r *http.Request, _ func()) {
 		if verifying && !wrote && r.URL.Path == "/v1/request-ids" {
 			wrote = true
-			from.mustDo(addWithID("t", "a", 1, quipu.NewIDSource(nil).Next()))
+			from.mustDo(addWithID("t", "a", 1, store.NewIDSource(nil).Next()))
 		}
 	}
 	dropResponse := func(r *http.Request, serve func()) {
@@ -702,18 +702,18 @@ func TestMirrorTargetOnlyTenant(t *testing.T) {
 // only one of the clusters.
 func TestExpiresInOneCluster(t *testing.T) {
 	soon := 50 * time.Second
-	for want, ops := range map[string]struct{ source, target []quipu.Op }{
+	for want, ops := range map[string]struct{ source, target []store.Op }{
 		"t/a: 2 in the source, 1 that expires in": {
-			source: []quipu.Op{setCounter("t", "a", 2)},
-			target: []quipu.Op{withTTL(setCounter("t", "a", 1), soon)},
+			source: []store.Op{setCounter("t", "a", 2)},
+			target: []store.Op{withTTL(setCounter("t", "a", 1), soon)},
 		},
 		"t/a: 4 that expires in": {
-			source: []quipu.Op{withTTL(setCounter("t", "a", 4), soon), setCounter("t", "b", 1)},
-			target: []quipu.Op{setCounter("t", "a", 3)},
+			source: []store.Op{withTTL(setCounter("t", "a", 4), soon), setCounter("t", "b", 1)},
+			target: []store.Op{setCounter("t", "a", 3)},
 		},
 		"t/s: a set that never expires in the source, and expires in": {
-			source: []quipu.Op{addItem("t", "s", "i")},
-			target: []quipu.Op{addItem("t", "s", "i"), expire("t", "s", soon)},
+			source: []store.Op{addItem("t", "s", "i")},
+			target: []store.Op{addItem("t", "s", "i"), expire("t", "s", soon)},
 		},
 	} {
 		from, to := newEmbedded(t), newEmbedded(t)
@@ -770,7 +770,7 @@ func TestDelayedRequestAfterRun(t *testing.T) {
 				t.Fatal(err)
 			}
 			from.mustDo(setCounter("t", "a", 2), deleteOp("t", "b"),
-				quipu.Op{Kind: quipu.KindRemoveItem, Tenant: "t", Name: "s", Member: "j"}, deleteOp("t", "u"))
+				store.Op{Kind: store.KindRemoveItem, Tenant: "t", Name: "s", Member: "j"}, deleteOp("t", "u"))
 			cfg.Mirror = true
 			if _, err := Run(t.Context(), cfg); err != nil {
 				t.Fatal(err)
@@ -778,10 +778,10 @@ func TestDelayedRequestAfterRun(t *testing.T) {
 			to.fault.Store(nil)
 
 			// Modify the target as clients would, and then deliver the delayed requests.
-			to.mustDo(quipu.Op{Kind: quipu.KindAdd, Tenant: "t", Name: "a", Value: quipu.Int(1)}, setCounter("t", "b", 5), deleteOp("t", "c"),
-				quipu.Op{Kind: quipu.KindRemoveItem, Tenant: "t", Name: "s", Member: "i"}, addItem("t", "s", "j"), addItem("t", "u", "k"))
-			removeTTL := &quipu.Options{Expiry: quipu.Expiry{Mode: quipu.ExpiryRemove}}
-			to.mustDo(quipu.Op{Kind: quipu.KindExpire, Tenant: "t", Name: "x", Options: removeTTL})
+			to.mustDo(store.Op{Kind: store.KindAdd, Tenant: "t", Name: "a", Value: quipu.Int(1)}, setCounter("t", "b", 5), deleteOp("t", "c"),
+				store.Op{Kind: store.KindRemoveItem, Tenant: "t", Name: "s", Member: "i"}, addItem("t", "s", "j"), addItem("t", "u", "k"))
+			removeTTL := &store.Options{Expiry: store.Expiry{Mode: store.ExpiryRemove}}
+			to.mustDo(store.Op{Kind: store.KindExpire, Tenant: "t", Name: "x", Options: removeTTL})
 			want := to.content()
 			const wantDelayed = 3 // one batch per run, plus one for the set's TTL
 			if len(deliveries) != wantDelayed {

@@ -7,9 +7,10 @@ import (
 	"testing"
 	"time"
 
-	"github.com/quipudb/quipu"
-	"github.com/quipudb/quipu/client"
+	"github.com/quipudb/quipu/clients/go/client"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/api/httpapi"
+	"github.com/quipudb/quipu/internal/store"
 	"github.com/quipudb/quipu/internal/testutil/memshards"
 	"github.com/quipudb/quipu/internal/testutil/memstore"
 )
@@ -34,7 +35,7 @@ func TestShardedStore(t *testing.T) {
 	defer sharded.CloseIdle()
 
 	long := strings.Repeat("x", quipu.MaxNameBytes-4)
-	var adds []quipu.Op
+	var adds []store.Op
 	for i := range 600 {
 		adds = append(adds, addWithID(long+"t1", fmt.Sprint(long, i), 1, first.NewID()))
 	}

@@ -8,9 +8,10 @@ import (
 
 	"github.com/cenkalti/backoff/v5"
 
-	"github.com/quipudb/quipu"
-	"github.com/quipudb/quipu/client"
+	"github.com/quipudb/quipu/clients/go/client"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/background"
+	"github.com/quipudb/quipu/internal/store"
 )
 
 const (
@@ -28,15 +29,15 @@ const (
 // node may hold an unacknowledged attempt and apply it long after clients have moved to the target.
 type writer struct {
 	to      *client.Client
-	ops     []quipu.Op
-	guarded []quipu.Op // of one tenant; sent only after ops are done
+	ops     []store.Op
+	guarded []store.Op // of one tenant; sent only after ops are done
 	written int64
 }
 
 // put queues op, and flushes if the batch is full.
-func (w *writer) put(ctx context.Context, op quipu.Op) error {
+func (w *writer) put(ctx context.Context, op store.Op) error {
 	if op.Options == nil {
-		op.Options = &quipu.Options{}
+		op.Options = &store.Options{}
 	}
 	op.Options.ID = w.to.NewID()
 	return w.enqueue(ctx, &w.ops, op)
@@ -48,7 +49,7 @@ func (w *writer) put(ctx context.Context, op quipu.Op) error {
 // Such an operation needs a precondition, for the reason given at ifUnchanged. A field has no revision, and the
 // migration's own writes change the revision of its hash. The writer therefore reads the revisions again, and then
 // sends the operations in one atomic batch that requires those revisions.
-func (w *writer) putGuarded(ctx context.Context, op quipu.Op) error {
+func (w *writer) putGuarded(ctx context.Context, op store.Op) error {
 	if len(w.guarded) > 0 && w.guarded[0].Tenant != op.Tenant { // a table store limits an atomic batch to one tenant
 		if err := w.flush(ctx); err != nil {
 			return err
@@ -57,7 +58,7 @@ func (w *writer) putGuarded(ctx context.Context, op quipu.Op) error {
 	return w.enqueue(ctx, &w.guarded, op)
 }
 
-func (w *writer) enqueue(ctx context.Context, queue *[]quipu.Op, op quipu.Op) error {
+func (w *writer) enqueue(ctx context.Context, queue *[]store.Op, op store.Op) error {
 	*queue = append(*queue, op)
 	if len(*queue) < batchOps {
 		return nil
@@ -105,12 +106,12 @@ func (w *writer) drain(ctx context.Context, send func(context.Context) (retrySet
 
 // retrySet holds the operations to retry, and the last error among them.
 type retrySet struct {
-	ops   []quipu.Op
+	ops   []store.Op
 	cause error
 }
 
 // retryAll handles the failure of a whole request for ops. It returns an error if the failure is permanent.
-func retryAll(ctx context.Context, ops []quipu.Op, err error) (retrySet, error) {
+func retryAll(ctx context.Context, ops []store.Op, err error) (retrySet, error) {
 	if e, ok := errors.AsType[*quipu.Error](err); ctx.Err() != nil || !ok || !e.Retryable() {
 		return retrySet{}, fmt.Errorf("write to the target: %w", err)
 	}
@@ -133,7 +134,7 @@ func (w *writer) send(ctx context.Context) (retrySet, error) {
 			// Another client changed the name. Verification will report it.
 		case idRejected && !op.Options.ID.IsZero():
 			// This machine's clock is wrong. Writing without an ID is better than failing the migration.
-			op.Options.ID = quipu.RequestID{}
+			op.Options.ID = store.RequestID{}
 			retry.ops = append(retry.ops, *op)
 			retry.cause = results[i].Err()
 		case code.Retryable():
@@ -162,17 +163,17 @@ func (w *writer) sendGuarded(ctx context.Context) (retrySet, error) {
 }
 
 // withRevisions returns the operations whose names exist. The first operation on each name requires its current revision.
-func (w *writer) withRevisions(ctx context.Context, ops []quipu.Op) ([]quipu.Op, error) {
-	reads := make([]quipu.Op, len(ops))
+func (w *writer) withRevisions(ctx context.Context, ops []store.Op) ([]store.Op, error) {
+	reads := make([]store.Op, len(ops))
 	for i, op := range ops {
-		reads[i] = quipu.Op{Kind: quipu.KindGet, Tenant: op.Tenant, Name: op.Name}
+		reads[i] = store.Op{Kind: store.KindGet, Tenant: op.Tenant, Name: op.Name}
 	}
 	results, err := w.to.Batch(ctx, reads)
 	if err != nil {
 		return nil, err
 	}
-	var existing []quipu.Op
-	var current *quipu.Result
+	var existing []store.Op
+	var current *store.Result
 	for i, op := range ops {
 		if i == 0 || op.Name != ops[i-1].Name { // the operations on a name are consecutive
 			current = &results[i]

@@ -1,0 +1,185 @@
+package client
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"iter"
+	"net/http"
+	"net/url"
+	"slices"
+	"strconv"
+	"strings"
+	"unicode/utf8"
+
+	"github.com/quipudb/quipu/clients/go/quipu"
+)
+
+// SendEvents counts up to [MaxBatchOps] events, each at most once, and returns one result per event. A rejected event
+// is not an error, so the caller must check the results. If any event is malformed, none is counted and the error
+// matches [quipu.ErrInvalid]. After [quipu.ErrUnknown], it is safe to send events with the same IDs again.
+func (c *Client) SendEvents(ctx context.Context, events ...quipu.Event) ([]quipu.EventResult, error) {
+	if len(events) == 0 {
+		return nil, nil
+	}
+	events = slices.Clone(events)
+	for i := range events {
+		if events[i].ID == "" {
+			events[i].ID = c.NewID().String()
+		}
+		if !isUTF8(&events[i]) { // encoding/json would replace the invalid bytes, and could make two IDs equal
+			return nil, quipu.Invalid(fmt.Sprintf("events/%d", i), "has text that is not valid UTF-8")
+		}
+		events[i].Time = events[i].Time.UTC() // RFC 3339 cannot express every offset
+	}
+	var response struct{ Results []quipu.EventResult }
+	maybeApplied, err := c.sendJSON(ctx, http.MethodPost, c.tenantPath("events"), map[string]any{"events": events}, &response)
+	if err != nil {
+		return nil, err
+	}
+	if len(response.Results) != len(events) {
+		message := fmt.Sprintf("the response has %d results for %d events", len(response.Results), len(events))
+		return nil, &quipu.Error{Code: quipu.CodeUnknown, Message: message}
+	}
+	for i := range response.Results {
+		// These reasons also hold for a delayed attempt, whenever it arrives.
+		final := []string{"conflict", "closed"}
+		if r := &response.Results[i]; maybeApplied && r.Status == quipu.EventRejected && !slices.Contains(final, r.Reason) {
+			r.Status = quipu.EventUnknown
+		}
+	}
+	return response.Results, nil
+}
+
+func isUTF8(e *quipu.Event) bool {
+	for _, value := range e.Labels {
+		if !utf8.ValidString(value) {
+			return false
+		}
+	}
+	return utf8.ValidString(e.ID) && utf8.ValidString(e.Name) && utf8.ValidString(e.Subject) && utf8.ValidString(e.Item)
+}
+
+// sendJSON sends a write that is safe to repeat. maybeApplied is true if an earlier attempt has an unknown outcome.
+func (c *Client) sendJSON(ctx context.Context, method, path string, body, response any) (maybeApplied bool, err error) {
+	encoded, err := json.Marshal(body)
+	if err != nil {
+		return false, quipu.Invalid("request", "cannot be encoded: %v", err)
+	}
+	err = c.send(ctx, &request{method: method, path: path, body: encoded, idempotent: true, deduplicated: true,
+		handleResponse: func(status int, payload []byte, earlier bool) error {
+			maybeApplied = earlier
+			return decodeResponse(path, status, payload, response)
+		}})
+	return maybeApplied, err
+}
+
+// UsageQuery selects the rows of a usage report.
+type UsageQuery struct {
+	// Name is the name of a counter or set, without labels.
+	Name string
+	// From and To are dates in the tenant's time zone, such as "2026-03-01", or RFC 3339 times. To is exclusive. They must
+	// be whole hours, or whole days for a set. An empty value selects the limit of the retained history.
+	From, To string
+	// Step is "hour", "day", "week", "month", "year" or "total". The default is "day", or "total" if Top is set. Sets have
+	// no hours.
+	Step string
+	// Subject, if not nil, selects the events of one subject.
+	Subject *string
+	// Labels selects the series that have, for each name, one of the listed values. "" matches an absent label.
+	Labels map[string][]string
+	// By lists the labels to keep. "*" keeps all labels, and "subject" gives each subject its own rows. Series that differ
+	// only in other labels are combined.
+	By []string
+	// Top, if not zero, selects that many rows with the largest values, in descending order.
+	Top int
+	// Kind is "counter" or "set". It is needed only if Name has history of both kinds.
+	Kind string
+}
+
+func (q *UsageQuery) values() url.Values {
+	values := url.Values{"name": {q.Name}}
+	for name, value := range map[string]string{"from": q.From, "to": q.To, "step": q.Step, "by": strings.Join(q.By, ","), "kind": q.Kind} {
+		if value != "" {
+			values.Set(name, value)
+		}
+	}
+	if q.Subject != nil {
+		values.Set("subject", *q.Subject)
+	}
+	for name, labelValues := range q.Labels {
+		if len(labelValues) == 0 { // the server rejects this; without it, every series would match
+			values.Add("label", name)
+		}
+		for _, value := range labelValues {
+			values.Add("label", name+"="+value)
+		}
+	}
+	const rowsPerPage = 10_000
+	if q.Top != 0 {
+		values.Set("top", strconv.Itoa(q.Top))
+	} else {
+		values.Set("limit", strconv.Itoa(rowsPerPage))
+	}
+	return values
+}
+
+// Usage returns a whole usage report, which it fetches in pages. The report is exact for its range, and never stale. If
+// the stored periods cannot give an exact answer, the error matches [quipu.ErrInvalid] and names the nearest valid bounds.
+func (c *Client) Usage(ctx context.Context, q UsageQuery) (quipu.Usage, error) {
+	rows, closed := []quipu.UsageRow{}, true
+	for query := q.values(); ; {
+		var page quipu.Usage
+		if err := c.getJSON(ctx, c.tenantPath("usage"), query, &page); err != nil {
+			return quipu.Usage{}, err
+		}
+		closed = closed && page.Closed
+		if rows = append(rows, page.Rows...); page.Cursor == "" {
+			page.Rows, page.Closed = rows, closed
+			return page, nil
+		}
+		query.Set("cursor", page.Cursor)
+	}
+}
+
+// CloseUsage closes the tenant's history before a time, so that its reports no longer change. Events that are dated
+// earlier are then rejected. before is a date or an RFC 3339 time, and must be a whole hour in the past.
+//
+// It is idempotent, and cannot be undone. If a later time is already closed, the error matches [quipu.ErrPrecondition].
+func (c *Client) CloseUsage(ctx context.Context, before string) (quipu.Calendar, error) {
+	var calendar quipu.Calendar
+	_, err := c.sendJSON(ctx, http.MethodPut, c.tenantPath("usage", "closed"), map[string]string{"before": before}, &calendar)
+	return calendar, err
+}
+
+// EraseSubject deletes the history of a subject, also in closed periods. Totals and reports that are not by subject keep
+// its share. After [quipu.ErrUnknown], the call must be repeated until it succeeds.
+func (c *Client) EraseSubject(ctx context.Context, subject string) error {
+	if subject == "" {
+		return quipu.Invalid("subject", "is empty")
+	}
+	return c.send(ctx, &request{
+		method: http.MethodDelete, path: c.tenantPath("subjects", subject), idempotent: true, deduplicated: true, handleResponse: expectOK,
+	})
+}
+
+// UsageNames iterates over the names that have history and start with prefix, fetching pages as needed. It stops after
+// the first error.
+func (c *Client) UsageNames(ctx context.Context, prefix string) iter.Seq2[quipu.UsageName, error] {
+	return paginate[quipu.UsageName](ctx, c, c.tenantPath("usage", "names"), url.Values{"prefix": {prefix}}, "names")
+}
+
+// TimeZone returns the tenant's time zone. It changes nothing.
+func (c *Client) TimeZone(ctx context.Context) (quipu.Calendar, error) {
+	var calendar quipu.Calendar
+	err := c.getJSON(ctx, c.tenantPath("time-zone"), nil, &calendar)
+	return calendar, err
+}
+
+// SetTimeZone fixes the tenant's time zone, which then cannot change until the tenant is deleted. It is idempotent. If
+// the tenant already has another time zone, the error matches [quipu.ErrPrecondition].
+func (c *Client) SetTimeZone(ctx context.Context, name string) (quipu.Calendar, error) {
+	var calendar quipu.Calendar
+	_, err := c.sendJSON(ctx, http.MethodPut, c.tenantPath("time-zone"), map[string]string{"timeZone": name}, &calendar)
+	return calendar, err
+}

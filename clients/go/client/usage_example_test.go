@@ -1,0 +1,57 @@
+package client_test
+
+import (
+	"context"
+	"fmt"
+	"log"
+
+	"github.com/quipudb/quipu/clients/go/client"
+	"github.com/quipudb/quipu/clients/go/quipu"
+)
+
+// Derive each ID from the thing that you count. The event then counts once, however often it is sent.
+func ExampleClient_SendEvents() {
+	c, stop := exampleClient()
+	defer stop()
+
+	results, err := c.SendEvents(context.Background(),
+		quipu.Event{ID: "order-17", Name: "revenue", Value: new(quipu.Int(20))},
+		quipu.Event{ID: "order-17", Name: "revenue", Value: new(quipu.Int(20))},
+		quipu.Event{ID: "order-17", Name: "revenue", Value: new(quipu.Int(99))},
+	)
+	if err != nil {
+		log.Fatal(err)
+	}
+	for _, r := range results { // a rejected event is not an error
+		fmt.Println(r.Status, r.Counted())
+	}
+	// Output:
+	// accepted true
+	// duplicate true
+	// rejected false
+}
+
+func ExampleClient_Usage() {
+	c, stop := exampleClient()
+	defer stop()
+
+	ctx := context.Background()
+	if _, err := c.SetTimeZone(ctx, "Asia/Kolkata"); err != nil { // before the first event
+		log.Fatal(err)
+	}
+	if _, err := c.SendEvents(ctx,
+		quipu.Event{Name: "users", Labels: map[string]string{"app": "web"}, Item: "alice"},
+		quipu.Event{Name: "users", Labels: map[string]string{"app": "web"}, Item: "bob"},
+		quipu.Event{Name: "users", Labels: map[string]string{"app": "phone"}, Item: "alice"},
+	); err != nil {
+		log.Fatal(err)
+	}
+	usage, err := c.Usage(ctx, client.UsageQuery{Name: "users", Step: "month"})
+	if err != nil {
+		log.Fatal(err)
+	}
+	for _, row := range usage.Rows {
+		fmt.Println(row.Value, "distinct users since", row.Start.Format("day 2, 15:04 -07:00"))
+	}
+	// Output: 2 distinct users since day 1, 00:00 +05:30
+}

@@ -1,0 +1,261 @@
+package quipu
+
+// Outcome reports whether an operation took effect.
+type Outcome uint8
+
+const (
+	// Unknown means that the operation may have been applied, or may still be applied later. A retry
+	// is safe only with the same request ID.
+	Unknown Outcome = iota
+	// Applied means that a write took effect and is durable, or that a read succeeded.
+	Applied
+	// NotApplied means that the operation had no effect and never will.
+	NotApplied
+)
+
+// String returns "applied", "not_applied" or "unknown".
+func (o Outcome) String() string {
+	switch o {
+	case Applied:
+		return "applied"
+	case NotApplied:
+		return "not_applied"
+	default:
+		return "unknown"
+	}
+}
+
+// Code is the status of an operation: success, the reason for a rejection, or an unknown outcome.
+// Codes are stored on disk and must never be renumbered.
+type Code uint8
+
+const (
+	// CodeOK means that the operation was applied.
+	CodeOK Code = 0
+
+	// The following codes are rejections caused by the request or the stored data. The operation was
+	// not applied, and a retry fails in the same way unless the data changes.
+
+	// CodeWrongKind means that the name holds another kind of value (counter, item set or hash) than the operation needs.
+	CodeWrongKind Code = 1
+	// CodeOverflow means that the value would overflow an int64.
+	CodeOverflow Code = 2
+	// CodeOutOfBounds means that an add would take the value outside the requested bounds.
+	CodeOutOfBounds Code = 3
+	// CodePrecondition means that the precondition failed.
+	CodePrecondition Code = 4
+	// CodeIDReused means that the request ID was already used for a different operation on the name,
+	// or that an atomic batch mixes used and new request IDs.
+	CodeIDReused Code = 5
+	// CodeIDExpired means that the request ID is older than the retention period. A write gets this
+	// code only with a UUIDv7, because an old opaque key is treated as new.
+	CodeIDExpired Code = 6
+	// CodeIDAhead means that the request ID's timestamp is ahead of log time by more than the max
+	// clock skew.
+	CodeIDAhead Code = 7
+	// CodeAborted means that another operation in the same atomic batch was rejected.
+	CodeAborted Code = 8
+	// CodeInvalid means that the operation is malformed.
+	CodeInvalid Code = 9
+	// CodeReserved means that the operation writes to a reserved tenant. See [IsReserved].
+	CodeReserved Code = 10
+	// CodeTooLarge means that a size limit was exceeded.
+	CodeTooLarge Code = 11
+	// CodeUnsupported means that the store does not support the request, such as an atomic batch that
+	// spans tenants on a table store.
+	CodeUnsupported Code = 12
+
+	// Code 13 is retired and must not be reused.
+
+	// CodeTooManyNames means that the write would create a name in a tenant that has reached its limit
+	// of names.
+	CodeTooManyNames Code = 14
+	// CodeNotInteger means that an operation on integers was used on a counter or field that has a fraction.
+	CodeNotInteger Code = 15
+	// CodeQuotaExceeded means that an amount exceeds the remainder of a quota in the current period.
+	CodeQuotaExceeded Code = 16
+	// CodeNoReservation means that a reservation was never admitted, or that the time to settle it has ended.
+	CodeNoReservation Code = 17
+	// CodeReservationClosed means that a reservation cannot be repeated because it is no longer open, or that it was
+	// already settled with another amount.
+	CodeReservationClosed Code = 18
+	// CodeNoQuota means that a quota has admitted no request in its current or previous period, or was deleted.
+	CodeNoQuota Code = 19
+	// CodeReservationOpen means that a quota cannot be deleted, because it has an open reservation.
+	CodeReservationOpen Code = 20
+
+	// The following codes are rejections by access control. The operation was not applied.
+
+	// CodeUnauthenticated means that the token is missing, unknown, revoked or expired.
+	CodeUnauthenticated Code = 24
+	// CodeForbidden means that the token or the node's configuration does not allow the operation.
+	CodeForbidden Code = 25
+
+	// The following codes are temporary failures. The operation was not applied, and a retry may
+	// succeed.
+
+	// CodeBusy means that a queue is full.
+	CodeBusy Code = 32
+	// CodeNotReady means that the node is starting, is stopping or has failed.
+	CodeNotReady Code = 33
+	// CodeDiskFull means that free disk space is below the configured minimum.
+	CodeDiskFull Code = 34
+	// CodeDeadline means that the deadline passed before the operation was sent to the store.
+	CodeDeadline Code = 35
+	// CodeNoMajority means that the node cannot reach a majority of its cluster.
+	CodeNoMajority Code = 36
+	// CodeRateLimited means that the tenant has exceeded its limit of operations per second.
+	CodeRateLimited Code = 37
+	// CodeUnavailable means that the node cannot reach the database, or the node that owns the tenant's shard.
+	CodeUnavailable Code = 38
+	// CodeShardStopped means that the database has lost acknowledged writes of the tenant's shard. The shard stays
+	// stopped until an operator accepts the loss.
+	CodeShardStopped Code = 39
+
+	// CodeUnknown means that the operation was sent but no result arrived. It may have been applied.
+	CodeUnknown Code = 64
+)
+
+// Outcome returns Applied for CodeOK, Unknown for CodeUnknown, and NotApplied for all other codes.
+func (c Code) Outcome() Outcome {
+	switch c {
+	case CodeOK:
+		return Applied
+	case CodeUnknown:
+		return Unknown
+	default:
+		return NotApplied
+	}
+}
+
+// Retryable reports whether the failure is temporary, so that the same call may succeed later. After
+// CodeUnknown, a retry is safe only with the same request ID.
+func (c Code) Retryable() bool { return c >= CodeBusy }
+
+var codeTexts = map[Code]struct{ name, text string }{
+	CodeOK:           {"ok", "applied"},
+	CodeWrongKind:    {"wrong-kind", "the name holds the wrong kind of value"},
+	CodeOverflow:     {"overflow", "the value would overflow a signed 64-bit integer"},
+	CodeOutOfBounds:  {"out-of-bounds", "the value would be out of bounds"},
+	CodePrecondition: {"precondition-failed", "the precondition failed"},
+	CodeIDReused:     {"id-reused", "the request ID was already used for a different operation on this name"},
+	CodeIDExpired:    {"id-expired", "the request ID is older than the retention period; if it is new, see quipu clock status"},
+	CodeIDAhead:      {"id-ahead", "the request ID's timestamp is too far in the future; check the client's clock and quipu clock status"},
+	CodeAborted:      {"aborted", "another operation in the atomic batch was rejected"},
+	CodeTooManyNames: {"too-many-names", "the tenant has reached its limit of names; delete a name or raise --tenant-max-names"},
+	CodeNotInteger:   {"not-integer", "the value of the counter or field is not an integer"},
+	CodeRateLimited:  {"rate-limited", "the tenant has exceeded its rate limit; nothing was applied"},
+	CodeInvalid:      {"invalid", "the request is malformed"},
+	CodeReserved:     {"reserved", "tenants whose name begins with _ can't be written"},
+	CodeTooLarge:     {"too-large", "a size limit was exceeded"},
+	CodeUnsupported:  {"unsupported", "this store does not support the request"},
+	CodeBusy:         {"busy", "the node's queue is full; nothing was applied"},
+	CodeNotReady:     {"not-ready", "the node is not ready (see /readyz) or an upgrade is unfinished; nothing was applied"},
+	CodeDiskFull:     {"disk-full", "the node has too little free disk space; nothing was applied"},
+	CodeDeadline:     {"deadline", "the deadline passed before the operation was sent; nothing was applied"},
+	CodeNoMajority:   {"no-majority", "this node cannot reach a majority of its cluster; nothing was applied"},
+	CodeUnknown:      {"unknown", "the outcome is unknown: retry with the same request ID"},
+
+	CodeUnavailable:  {"unavailable", "this node cannot reach the database or the node that owns the tenant; nothing was applied"},
+	CodeShardStopped: {"shard-stopped", "the tenant's shard is stopped because the database lost writes; nothing was applied"},
+
+	CodeQuotaExceeded:     {"quota-exceeded", "the amount exceeds the remainder of the quota; nothing was consumed"},
+	CodeNoReservation:     {"no-reservation", "the reservation does not exist"},
+	CodeReservationClosed: {"reservation-closed", "the reservation is no longer open"},
+	CodeNoQuota:           {"no-quota", "the quota does not exist"},
+	CodeReservationOpen:   {"reservation-open", "the quota has an open reservation"},
+
+	CodeUnauthenticated: {"unauthenticated", "the token is missing, unknown, revoked or expired"},
+	CodeForbidden:       {"forbidden", "the token does not allow this operation on this tenant"},
+}
+
+// String returns the code's stable short name, such as "out-of-bounds". HTTP error responses use the
+// same names.
+func (c Code) String() string {
+	if t, ok := codeTexts[c]; ok {
+		return t.name
+	}
+	return "invalid-code"
+}
+
+func (c Code) text() string {
+	if t, ok := codeTexts[c]; ok {
+		return t.text
+	}
+	return "invalid code"
+}
+
+// Error is an error with a [Code]. [errors.Is] treats errors with the same code as equal, so callers
+// can test against sentinels such as [ErrOutOfBounds].
+type Error struct {
+	Code Code
+	// Field names the invalid part of the input, if any.
+	Field string
+	// Message replaces the code's default message if it is not empty.
+	Message string
+	// Cause is the underlying error, or nil.
+	Cause error
+}
+
+// Error returns the message, followed by the cause if there is one.
+func (e *Error) Error() string {
+	s := e.Message
+	if s == "" {
+		s = e.Code.text()
+	}
+	if e.Cause != nil {
+		s += ": " + e.Cause.Error()
+	}
+	return s
+}
+
+// Is reports whether target is an *Error with the same code.
+func (e *Error) Is(target error) bool {
+	t, ok := target.(*Error)
+	return ok && t.Code == e.Code
+}
+
+// Unwrap returns the cause.
+func (e *Error) Unwrap() error { return e.Cause }
+
+// Outcome returns NotApplied or Unknown.
+func (e *Error) Outcome() Outcome { return e.Code.Outcome() }
+
+// Retryable reports whether the failure is temporary. See [Code.Retryable].
+func (e *Error) Retryable() bool { return e.Code.Retryable() }
+
+// Sentinel errors for use with [errors.Is], one for each failure [Code].
+var (
+	ErrWrongKind    = &Error{Code: CodeWrongKind}
+	ErrOverflow     = &Error{Code: CodeOverflow}
+	ErrOutOfBounds  = &Error{Code: CodeOutOfBounds}
+	ErrPrecondition = &Error{Code: CodePrecondition}
+	ErrIDReused     = &Error{Code: CodeIDReused}
+	ErrIDExpired    = &Error{Code: CodeIDExpired}
+	ErrIDAhead      = &Error{Code: CodeIDAhead}
+	ErrAborted      = &Error{Code: CodeAborted}
+	ErrInvalid      = &Error{Code: CodeInvalid}
+	ErrReserved     = &Error{Code: CodeReserved}
+	ErrTooLarge     = &Error{Code: CodeTooLarge}
+	ErrUnsupported  = &Error{Code: CodeUnsupported}
+	ErrTooManyNames = &Error{Code: CodeTooManyNames}
+	ErrNotInteger   = &Error{Code: CodeNotInteger}
+	ErrRateLimited  = &Error{Code: CodeRateLimited}
+	ErrBusy         = &Error{Code: CodeBusy}
+	ErrNotReady     = &Error{Code: CodeNotReady}
+	ErrDiskFull     = &Error{Code: CodeDiskFull}
+	ErrDeadline     = &Error{Code: CodeDeadline}
+	ErrNoMajority   = &Error{Code: CodeNoMajority}
+	ErrUnavailable  = &Error{Code: CodeUnavailable}
+	ErrShardStopped = &Error{Code: CodeShardStopped}
+	ErrUnknown      = &Error{Code: CodeUnknown}
+
+	ErrQuotaExceeded     = &Error{Code: CodeQuotaExceeded}
+	ErrNoReservation     = &Error{Code: CodeNoReservation}
+	ErrReservationClosed = &Error{Code: CodeReservationClosed}
+	ErrNoQuota           = &Error{Code: CodeNoQuota}
+	ErrReservationOpen   = &Error{Code: CodeReservationOpen}
+
+	ErrUnauthenticated = &Error{Code: CodeUnauthenticated}
+	ErrForbidden       = &Error{Code: CodeForbidden}
+)

@@ -1,0 +1,44 @@
+package store
+
+// The internal kinds of operations, which only servers create. They are not Kind.Valid, so no request can name them.
+// They are stored on disk and must never be renumbered.
+const (
+	// KindSweep deletes a name if it has expired.
+	KindSweep Kind = 128 + iota
+	// KindImportID records a request ID that was used in another cluster, without changing any value. Its payload is
+	// the encoded Receipt of the original operation.
+	KindImportID
+	// KindCall asks the store to run a procedure, such as a Lua script. Its payload is an encoded Call.
+	KindCall
+	// KindEffects holds the writes and the reply of a procedure. Stores log it in place of a KindCall.
+	KindEffects
+)
+
+// IsInternal reports whether k is one of the internal kinds.
+func IsInternal(k Kind) bool {
+	return k == KindSweep || k == KindImportID || k == KindCall || k == KindEffects
+}
+
+// Payload returns the encoded arguments of an internal operation, or "" if it has none.
+func Payload(op *Op) string {
+	if op.Options == nil {
+		return ""
+	}
+	return op.Options.Payload
+}
+
+// SetPayload sets the encoded arguments of an internal operation. It replaces op.Options with a copy, because
+// operations can share their options.
+func SetPayload(op *Op, encoded string) {
+	options := new(Options)
+	if op.Options != nil {
+		*options = *op.Options
+	}
+	options.Payload = encoded
+	op.Options = options
+}
+
+// IsPlainAdd reports whether op adds an integer without options. A Batch can coalesce plain adds to the same counter.
+func IsPlainAdd(op *Op) bool {
+	return op.Kind == KindAdd && op.Options == nil && op.Value.IsInteger()
+}
