@@ -95,6 +95,7 @@ func (b backupRecord) collect(emit emitFunc) {
 	get := store.Op{Kind: store.KindGet, Tenant: quipu.NodeTenant, Name: lastBackupCounter}
 	results := make([]store.Result, 1)
 	if reader.Read(ctx, []store.Op{get}, results) == nil && results[0].Err() == nil {
-		emit("quipu_last_backup_timestamp_seconds", "When the cluster's last backup was verified, or 0.", gauge, float64(results[0].Value.Floor()))
+		emit("quipu_last_backup_timestamp_seconds", "When the cluster's last backup was verified, or 0.", gauge,
+			results[0].Value.Float64())
 	}
 }

@@ -354,7 +354,8 @@ func testCoalescedAdds(h *harness) {
 	// Adds are not coalesced across a read or an add with options.
 	b = newBatch(add("run", 1), add("run", 1), get("run"), add("run", 1), add("run", 1, upper(3)), add("run", 1))
 	got := h.submitAndCompare(b)
-	if len(got) != 5 || got[1].Value.Floor() != 2 || got[2].Value.Floor() != 3 || got[3].Code != quipu.CodeOutOfBounds || got[4].Value.Floor() != 4 {
+	if len(got) != 5 || got[1].Value.Floor() != 2 || got[2].Value.Floor() != 3 ||
+		got[3].Code != quipu.CodeOutOfBounds || got[4].Value.Floor() != 4 {
 		h.Errorf("interrupted adds: got %+v, want 5 records with results 2, 2, 3, out-of-bounds, 4", got)
 	}
 	// A large record that also creates the counter.
