@@ -2,6 +2,7 @@ package ledger
 
 import (
 	"bytes"
+	"encoding/binary"
 	"errors"
 	"math"
 	"reflect"
@@ -170,7 +171,6 @@ func TestDecodeRejectsInvalidEntries(t *testing.T) {
 		"empty new name":         record(op(store.KindRename, "x", 0), 1),
 		"name too long":          record(op(store.KindAdd, strings.Repeat("x", 1<<16), 1), 1),
 		"request ID too long":    record(addWithID(strings.Repeat("k", 256)), 1),
-		"fraction too large":     record(withFraction(add, quipu.FractionScale), 1),
 		"coalesced fractions":    record(withFraction(add, 1), 2),
 		"truncated effects":      record(internalOp(store.KindEffects, "", "\x00\x05abc"), 1),
 		"writes of aborted call": record(effectsOp(quipu.CodeAborted, add), 1),
@@ -185,6 +185,11 @@ func TestDecodeRejectsInvalidEntries(t *testing.T) {
 		if DecodeEntry(AppendEntry(nil, e), new(Entry)) == nil {
 			t.Errorf("%s: DecodeEntry succeeded, want an error", name)
 		}
+	}
+	valid := AppendEntry(nil, record(withFraction(add, quipu.FractionScale-1), 1))
+	largestFraction, one := binary.AppendUvarint(nil, quipu.FractionScale-1), binary.AppendUvarint(nil, quipu.FractionScale)
+	if DecodeEntry(bytes.Replace(valid, largestFraction, one, 1), new(Entry)) == nil {
+		t.Error("fraction too large: DecodeEntry succeeded, want an error")
 	}
 	largest := record(add, store.MaxCoalesced-1, store.Run{Delta: 2, Times: 1})
 	if err := DecodeEntry(AppendEntry(nil, largest), new(Entry)); err != nil {

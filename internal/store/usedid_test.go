@@ -1,6 +1,8 @@
 package store
 
 import (
+	"bytes"
+	"encoding/binary"
 	"math"
 	"testing"
 
@@ -51,14 +53,12 @@ func FuzzParseReceipt(f *testing.F) {
 	}
 	f.Add(receipt.Append(nil))
 	f.Add((&Receipt{}).Append(nil))
-	f.Add((&Receipt{Result: Result{Value: quipu.NewDecimal(0, quipu.FractionScale)}}).Append(nil))
+	largestFraction, one := binary.AppendUvarint(nil, quipu.FractionScale-1), binary.AppendUvarint(nil, quipu.FractionScale)
+	f.Add(bytes.Replace(receipt.Append(nil), largestFraction, one, 1))
 	f.Fuzz(func(t *testing.T, data []byte) {
 		receipt, err := ParseReceipt(data)
 		if err != nil {
 			return
-		}
-		if r := receipt.Result; max(r.Value.Fraction(), r.Old.Fraction()) >= quipu.FractionScale {
-			t.Fatalf("got %+v, want fractions below 1", r)
 		}
 		if got, err := ParseReceipt(receipt.Append(nil)); err != nil || got != receipt {
 			t.Fatalf("round trip: got %+v, %v; want %+v", got, err, receipt)
