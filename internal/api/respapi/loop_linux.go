@@ -13,6 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/quipudb/quipu/internal/limit/budget"
+	"github.com/quipudb/quipu/internal/network/backlog"
 	"github.com/quipudb/quipu/internal/pool"
 	"github.com/quipudb/quipu/internal/reuse"
 	"github.com/quipudb/quipu/internal/store"
@@ -367,6 +368,10 @@ func (l *eventLoop) handleEvent(ev *unix.EpollEvent) {
 	}
 	if c.halfClosed {
 		c.discardInput()
+		return
+	}
+	if ev.Events&unix.EPOLLERR != 0 && backlog.AbandonedFD(c.fd) {
+		c.close() // the client may have resent the unread commands
 		return
 	}
 	if ev.Events&(unix.EPOLLIN|unix.EPOLLRDHUP|unix.EPOLLHUP|unix.EPOLLERR) != 0 {

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/quipudb/quipu/internal/limit/budget"
+	"github.com/quipudb/quipu/internal/network/backlog"
 	"github.com/quipudb/quipu/internal/pool"
 	"github.com/quipudb/quipu/internal/store"
 )
@@ -23,6 +24,7 @@ type portableConn struct {
 
 	stopped       atomic.Bool   // stopReading was called
 	trimScheduled bool          // the read deadline is set, so that fill calls trimIfInactive
+	lastInput     time.Time     // when a read last returned data
 	done          chan struct{} // signaled when the pool completes the current burst
 }
 
@@ -93,6 +95,9 @@ func (c *portableConn) fill() error {
 		}
 		n, err := c.stream.Read(space)
 		if n > 0 {
+			if c.inputAbandoned() {
+				return net.ErrClosed // the client may have resent these commands
+			}
 			c.received(n)
 			return nil
 		}
@@ -102,6 +107,14 @@ func (c *portableConn) fill() error {
 		c.scheduleTrim(c.trimIfInactive())
 	}
 	return nil
+}
+
+// inputAbandoned reports whether the client has given up on the input that was just read. It asks the kernel
+// only after a long gap between reads, so that a busy connection needs no extra system call.
+func (c *portableConn) inputAbandoned() bool {
+	previous := c.lastInput
+	c.lastInput = time.Now()
+	return c.lastInput.Sub(previous) >= backlog.AbandonedWait && backlog.Abandoned(c.nc)
 }
 
 // scheduleTrim sets or clears the read deadline, without undoing stopReading.

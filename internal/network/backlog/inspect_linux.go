@@ -17,3 +17,12 @@ func inspect(c net.Conn) (wait time.Duration, closed bool) {
 	})
 	return wait, closed
 }
+
+// isResetAndSilent reports whether a connection has been reset, and has received no data for at least d.
+func isResetAndSilent(fd int, d time.Duration) bool {
+	info, err := unix.GetsockoptTCPInfo(fd, unix.IPPROTO_TCP, unix.TCP_INFO)
+	if err != nil {
+		return false
+	}
+	return info.State == unix.BPF_TCP_CLOSE && time.Duration(info.Last_data_recv)*time.Millisecond >= d
+}

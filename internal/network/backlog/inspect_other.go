@@ -8,3 +8,5 @@ import (
 )
 
 func inspect(net.Conn) (wait time.Duration, closed bool) { return 0, false }
+
+func isResetAndSilent(int, time.Duration) bool { return false }
