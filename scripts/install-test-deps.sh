@@ -25,6 +25,7 @@ require node nodejs
 require npm npm
 require javac default-jdk-headless
 [ -e /usr/share/java/gson.jar ] || install_packages libgoogle-gson-java
+require openssl openssl
 require chromium chromium    # shows the dashboard; go.mod pins its driver, chromedp
 require tclsh tcl            # runs the Redis test suite
 require dpkg-source dpkg-dev # unpacks the Redis source
@@ -110,3 +111,4 @@ install_javascript() {
 }
 install_javascript otel-javascript "$testdata/otel/javascript"
 install_javascript redis-javascript "$testdata/redis/javascript"
+install_javascript client-typescript "$(dirname "$0")/../clients/typescript"

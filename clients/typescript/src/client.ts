@@ -1,0 +1,270 @@
+import { type Amount, checkName, encodeAmount, encodeJson, encodeSegment, newId, type Query } from './encode.js';
+import { BatchError, invalid } from './errors.js';
+import type * as wire from './openapi.js';
+import { Entry, Retrier, refuseOptions } from './retry.js';
+import { batchRoute, type EventStatus, eventsRoute, quotaRoute, type Route, readRoute } from './routes.js';
+import type {
+  AddOptions,
+  BatchOptions,
+  CallOptions,
+  ClientOptions,
+  ListOptions,
+  ListQuotasOptions,
+  Operation,
+  QuotaQuery,
+  ReserveOptions,
+  SetOptions,
+  SettleOptions,
+  UsageEvent,
+  UsageOptions,
+  UsageReport,
+  WriteOptions,
+} from './types.js';
+
+const READS = new Set<Operation['op']>(['get', 'getField', 'hasItem', 'count']);
+const NAMES_PER_PAGE = 1000;
+const ROWS_PER_PAGE = 10_000;
+
+/**
+ * A client for one tenant of a Quipu cluster. Create one and reuse it, so that concurrent calls can share requests.
+ * It does not need to be closed.
+ *
+ * When the promise of a write resolves, the write is durable and was applied exactly once. Amounts are returned as
+ * decimal strings, because a `number` cannot hold them all.
+ */
+export class Client {
+  readonly tenant: string;
+  #retrier: Retrier;
+
+  constructor(options: ClientOptions = {}) {
+    if (typeof options !== 'object') throw invalid('options', 'must be an object, such as { addresses: url }');
+    const { tenant = 'default', ...rest } = options;
+    this.tenant = checkName('tenant', tenant);
+    this.#retrier = new Retrier(rest);
+  }
+
+  /** Returns a client for another tenant, which shares this client's settings and requests. */
+  withTenant(tenant: string): Client {
+    const client = new Client({ tenant: checkName('tenant', tenant) }); // undefined must not select the default
+    client.#retrier = this.#retrier;
+    return client;
+  }
+
+  /** Adds to a counter, and returns its new value. */
+  async add(name: string, delta: Amount, options: AddOptions = {}): Promise<string> {
+    return (await this.#operate({ op: 'add', name, delta }, options)).value;
+  }
+
+  /** Returns the value of a counter, or `'0'` if it does not exist. */
+  async get(name: string, options: CallOptions = {}): Promise<string> {
+    return (await this.#operate({ op: 'get', name }, options)).value;
+  }
+
+  /** Sets a counter, and returns its previous value. */
+  async set(name: string, value: Amount, options: SetOptions = {}): Promise<string> {
+    return (await this.#operate({ op: 'set', name, value }, options)).old;
+  }
+
+  /** Sets a counter to 0 if it exists, and returns its previous value. */
+  async reset(name: string, options: SetOptions = {}): Promise<string> {
+    return (await this.#operate({ op: 'reset', name }, options)).old;
+  }
+
+  /** Deletes a counter, set or hash, and reports whether it existed. */
+  async delete(name: string, options: WriteOptions = {}): Promise<boolean> {
+    return (await this.#operate({ op: 'delete', name }, options)).existed ?? false;
+  }
+
+  /** Adds up to 10,000 items to a set, and returns how many were new. It fails like {@link batch}. */
+  async addItems(name: string, items: readonly string[], options: WriteOptions = {}): Promise<number> {
+    return this.#changeItems('addItem', name, items, options);
+  }
+
+  /** Removes up to 10,000 items from a set, and returns how many were present. It fails like {@link batch}. */
+  async removeItems(name: string, items: readonly string[], options: WriteOptions = {}): Promise<number> {
+    return this.#changeItems('removeItem', name, items, options);
+  }
+
+  /** Reports whether a set contains an item. */
+  async hasItem(name: string, item: string, options: CallOptions = {}): Promise<boolean> {
+    return (await this.#operate({ op: 'hasItem', name, item }, options)).memberExisted ?? false;
+  }
+
+  /** Returns the number of items in a set. */
+  async count(name: string, options: CallOptions = {}): Promise<number> {
+    return Number((await this.#operate({ op: 'count', name }, options)).value);
+  }
+
+  /**
+   * Runs up to 10,000 operations, and returns a result for each. If their order matters, make the batch atomic.
+   * Otherwise, an operation that is retried can be applied after later ones.
+   *
+   * @throws {BatchError} if any operation fails.
+   */
+  async batch(operations: readonly Operation[], options: BatchOptions = {}): Promise<wire.Result[]> {
+    const { atomic = false, ...call } = options;
+    const entries = operations.map((operation) => this.#encodeOperation(operation));
+    return this.#sendAll(batchRoute(this.tenant, atomic), entries, call);
+  }
+
+  /**
+   * Counts up to 10,000 events.
+   *
+   * @throws {BatchError} if any event is rejected or fails. The others may have been counted.
+   */
+  async sendEvents(events: readonly UsageEvent[], options: CallOptions = {}): Promise<EventStatus[]> {
+    const entries = events.map(
+      ({ id = newId(), ...event }) => new Entry<EventStatus>(encodeJson({ id, ...event }), checkName('id', id)),
+    );
+    return this.#sendAll(eventsRoute(this.#path('events')), entries, options);
+  }
+
+  /** Returns the history of the events with a name. It fetches all pages of the report. */
+  async usage(name: string, options: UsageOptions = {}): Promise<UsageReport> {
+    const { signal, timeoutMs, labels = {}, by, ...rest } = options;
+    const label = Object.entries(labels).flatMap(([key, values]) => {
+      if (values === undefined || (values !== '' && values.length === 0)) throw invalid(`label ${key}`, 'has no value');
+      return [values].flat().map((value) => `${key}=${value}`);
+    });
+    const limit = rest.top === undefined ? ROWS_PER_PAGE : undefined;
+    const query = { label, limit, ...rest, name, by: by?.join(',') || undefined };
+    const readPage = (cursor?: string) =>
+      this.#read<wire.Usage>('usage', 'rows', { ...query, cursor }, { signal, timeoutMs });
+
+    let { cursor, ...report } = await readPage();
+    while (cursor) {
+      const page = await readPage(cursor);
+      report.rows.push(...page.rows);
+      cursor = page.cursor;
+    }
+    return report;
+  }
+
+  /**
+   * Uses an amount of each quota, or of none.
+   *
+   * @throws {QuotaExceededError} if a quota has no room for the amount.
+   */
+  async consume(quotas: readonly wire.Quota[], amount: Amount, options: WriteOptions = {}): Promise<wire.Consumption> {
+    const { id = newId(), ...call } = options;
+    return this.#sendQuota({ id, consume: { quotas: [...quotas], amount } }, call);
+  }
+
+  /**
+   * Holds an amount of each quota, until the reservation is settled or expires.
+   *
+   * @throws {QuotaExceededError} if a quota has no room for the amount.
+   */
+  async reserve(
+    quotas: readonly wire.Quota[],
+    amount: Amount,
+    options: ReserveOptions = {},
+  ): Promise<wire.Reservation> {
+    const { id = newId(), ttlMs, ...call } = options;
+    const reserve = { quotas: [...quotas], amount, timeoutMs: ttlMs };
+    return (await this.#sendQuota({ id, reserve }, call)) as wire.Reservation;
+  }
+
+  /** Counts the real amount of a reservation, even above the limit. An amount of 0 cancels the reservation. */
+  async settle(id: string, amount: Amount, options: SettleOptions = {}): Promise<wire.Reservation> {
+    const { quotas, ...call } = options;
+    const settle = { quotas: quotas && [...quotas], amount };
+    return (await this.#sendQuota({ id, settle }, call)) as wire.Reservation;
+  }
+
+  /**
+   * Returns the current period of a quota, and changes nothing.
+   *
+   * @throws {QuotaExceededError} if the quota has an `amount`, and no room for it.
+   */
+  async checkQuota(quota: QuotaQuery, options: CallOptions = {}): Promise<wire.QuotaStatus> {
+    const { name, limit, amount, ...rest } = quota;
+    const query: Query = rest;
+    if (limit !== undefined) query.limit = encodeAmount('limit', limit);
+    if (amount !== undefined) query.amount = encodeAmount('amount', amount);
+    return this.#read<wire.QuotaStatus>(`quotas/${encodeSegment('name', name)}`, 'remaining', query, options);
+  }
+
+  /** Lists the counters. Like all listings, it fetches pages as needed, so it is not a snapshot. */
+  async *counters(options: ListOptions = {}): AsyncIterableIterator<wire.Counter> {
+    for await (const page of this.#pages<wire.Counters>('counters', options)) yield* page.counters;
+  }
+
+  /** Lists the item sets. */
+  async *sets(options: ListOptions = {}): AsyncIterableIterator<wire.ItemSet> {
+    for await (const page of this.#pages<wire.Sets>('sets', options)) yield* page.sets;
+  }
+
+  /** Lists the items of a set. */
+  async *items(name: string, options: ListOptions = {}): AsyncIterableIterator<string> {
+    const path = `sets/${encodeSegment('name', name)}/items`;
+    for await (const page of this.#pages<wire.Items>(path, options)) yield* page.items;
+  }
+
+  /** Lists the quotas that admitted a call in their current or previous period. */
+  async *quotas(options: ListQuotasOptions = {}): AsyncIterableIterator<wire.QuotaStatus> {
+    for await (const page of this.#pages<wire.Quotas>('quotas', options)) yield* page.quotas;
+  }
+
+  /** Lists the open reservations. */
+  async *reservations(options: ListOptions = {}): AsyncIterableIterator<wire.OpenReservation> {
+    for await (const page of this.#pages<wire.Reservations>('reservations', options)) yield* page.reservations;
+  }
+
+  #path(suffix: string): string {
+    return `/v1/tenants/${encodeSegment('tenant', this.tenant)}/${suffix}`;
+  }
+
+  #encodeOperation({ id = newId(), key, tenant, ...operation }: Operation & wire.Op): Entry<wire.Result> {
+    refuseOptions({ key, tenant }); // the HTTP API has these fields, but here they would be overwritten
+    const writeId = READS.has(operation.op) ? undefined : checkName('id', id);
+    return new Entry(encodeJson({ ...operation, tenant: this.tenant, key: writeId }), writeId);
+  }
+
+  #operate(operation: Operation, { signal, timeoutMs, ...fields }: AddOptions): Promise<wire.Result> {
+    const entry = this.#encodeOperation({ ...fields, ...operation });
+    return this.#sendOne(batchRoute(this.tenant, false), entry, { signal, timeoutMs });
+  }
+
+  async #changeItems(op: Operation['op'], name: string, items: readonly string[], options: WriteOptions) {
+    const { id, ...call } = options;
+    // An ID identifies one write to a name, so each item needs its own.
+    const itemId = (index: number) => (id === undefined ? newId() : `${checkName('id', id)}/${index}`);
+    const operations = items.map((item, index) => ({ op, name, item, id: itemId(index) }));
+    const results = await this.batch(operations, call);
+    return results.filter((result) => result.changed).length;
+  }
+
+  #sendQuota(request: wire.QuotaRequest, options: CallOptions): Promise<wire.Consumption | wire.Reservation> {
+    const route = quotaRoute(this.#path('quota-batch'));
+    return this.#sendOne(route, new Entry(encodeJson(request), checkName('id', request.id)), options);
+  }
+
+  async *#pages<T extends { cursor: string }>(path: string, options: ListOptions): AsyncIterable<T> {
+    const { signal, timeoutMs, ...filters } = options;
+    const query: Query = { limit: NAMES_PER_PAGE, ...filters };
+    do {
+      const page = await this.#read<T>(path, 'cursor', query, { signal, timeoutMs });
+      yield page;
+      query.cursor = page.cursor;
+    } while (query.cursor);
+  }
+
+  #read<T>(path: string, required: keyof T & string, query: Query, options: CallOptions): Promise<T> {
+    return this.#sendOne(readRoute<T>(this.#path(path), query, required), new Entry(''), options);
+  }
+
+  async #sendOne<T>(route: Route<T>, entry: Entry<T>, options: CallOptions): Promise<T> {
+    await this.#retrier.run(route, [entry], options);
+    const final = entry.outcome(options.signal);
+    if (final.outcome !== 'applied') throw final.error;
+    return final.result;
+  }
+
+  async #sendAll<T>(route: Route<T>, entries: Entry<T>[], options: CallOptions): Promise<T[]> {
+    await this.#retrier.run(route, entries, options);
+    const outcomes = entries.map((entry) => entry.outcome(options.signal));
+    if (!outcomes.every((each) => each.outcome === 'applied')) throw new BatchError(outcomes);
+    return outcomes.map(({ result }) => result);
+  }
+}

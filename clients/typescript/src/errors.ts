@@ -1,0 +1,91 @@
+import type { Problem, QuotaStatus } from './openapi.js';
+
+/** The base class of all errors of this package. */
+export abstract class QuipuError extends Error {
+  /** What the call did. Only a {@link BatchError} can be `partial`. */
+  abstract readonly outcome: 'not_applied' | 'unknown' | 'partial';
+}
+
+/** The call changed nothing, and never will. A read always fails with this error. */
+export class NotAppliedError extends QuipuError {
+  override name = 'NotAppliedError';
+  readonly outcome = 'not_applied';
+  /** A code of the HTTP API such as `out-of-bounds`, the reason for rejecting an event, or `canceled`. */
+  readonly code: string;
+  /** The server's description, if it sent one. */
+  readonly problem: Problem | undefined;
+
+  constructor(code: string, message: string, options: { cause?: unknown; problem?: Problem } = {}) {
+    super(message, options);
+    this.code = code;
+    this.problem = options.problem;
+  }
+}
+
+/** A quota has no room for the amount. */
+export class QuotaExceededError extends NotAppliedError {
+  override name = 'QuotaExceededError';
+  /** The quota that denied the call. Of several, it is the one with the longest wait. */
+  readonly quota: QuotaStatus;
+
+  constructor(message: string, quota: QuotaStatus, problem: Problem) {
+    super('quota-exceeded', message, { problem });
+    this.quota = quota;
+  }
+}
+
+/** An event was not counted. The code is the reason, such as `too-old`. */
+export class EventRejectedError extends NotAppliedError {
+  override name = 'EventRejectedError';
+}
+
+/** The write may have been applied, or may be applied later. It is safe to repeat it with the same ID. */
+export class UnknownOutcomeError extends QuipuError {
+  override name = 'UnknownOutcomeError';
+  readonly outcome = 'unknown';
+  readonly id: string;
+
+  constructor(id: string, cause: unknown) {
+    // The cause stays out of the message. Redis packages look for NOSCRIPT there, and would resend with a new ID.
+    super(`the write may have been applied: repeat it only with the ID ${JSON.stringify(id)}`, { cause });
+    this.id = id;
+  }
+}
+
+/** How one operation or event ended. A read has no ID. */
+export type Outcome<T = unknown> =
+  | { outcome: 'applied'; id: string | undefined; result: T }
+  | { outcome: 'not_applied'; id: string | undefined; error: NotAppliedError }
+  | { outcome: 'unknown'; id: string; error: UnknownOutcomeError };
+
+/** Some of a call's operations, items or events failed. */
+export class BatchError extends QuipuError {
+  override name = 'BatchError';
+  /** `unknown` if any write is unknown, otherwise `partial` if any was applied. */
+  readonly outcome: QuipuError['outcome'];
+  /** One entry for each element of the call, in order. */
+  readonly results: readonly Outcome[];
+
+  constructor(results: readonly Outcome[]) {
+    const errors = results.filter((result) => result.outcome !== 'applied').map(({ error }) => error);
+    // "aborted" only means that another operation of an atomic batch failed.
+    const cause =
+      errors.find((error) => error.outcome === 'unknown') ??
+      errors.find((error) => error.outcome === 'not_applied' && error.code !== 'aborted') ??
+      errors[0];
+    super(`${errors.length} of ${results.length} operations failed, including: ${cause?.message}`, { cause });
+    this.results = results;
+    if (cause?.outcome === 'unknown') {
+      this.outcome = 'unknown';
+    } else if (results.some(({ outcome, id }) => outcome === 'applied' && id !== undefined)) {
+      this.outcome = 'partial';
+    } else {
+      this.outcome = 'not_applied';
+    }
+  }
+}
+
+/** Returns the error for an argument that the client refuses to send. */
+export function invalid(field: string, message: string): NotAppliedError {
+  return new NotAppliedError('invalid', `${field} ${message}`);
+}

@@ -1,0 +1,26 @@
+export { Client } from './client.js';
+export { type Amount, newId } from './encode.js';
+export {
+  BatchError,
+  EventRejectedError,
+  NotAppliedError,
+  type Outcome,
+  QuipuError,
+  QuotaExceededError,
+  UnknownOutcomeError,
+} from './errors.js';
+export type {
+  Consumption,
+  Counter,
+  ItemSet,
+  OpenReservation,
+  Problem,
+  Quota,
+  QuotaAmount,
+  QuotaStatus,
+  Reservation,
+  Result,
+  UsageRow,
+} from './openapi.js';
+export type { EventStatus } from './routes.js';
+export type * from './types.js';

@@ -1,0 +1,106 @@
+// Describes the routes that the client uses, and classifies their responses.
+import { type Query, withQuery } from './encode.js';
+import { EventRejectedError, NotAppliedError, QuotaExceededError } from './errors.js';
+import type * as wire from './openapi.js';
+
+const PROBLEM_PREFIX = 'urn:quipu:problem:';
+
+/** Why one attempt failed. */
+export class Failure {
+  constructor(
+    /**
+     * - `refused`: not applied, and a retry would fail too.
+     * - `temporary`: not applied, but a retry may succeed.
+     * - `unreachable`: no connection was made.
+     * - `misconfigured`: no connection was made, and waiting will not help.
+     * - `unknown`: may have been applied.
+     */
+    readonly kind: 'refused' | 'temporary' | 'unreachable' | 'misconfigured' | 'unknown',
+    /** The error for a call that is known to have changed nothing, such as a read. */
+    readonly error: NotAppliedError,
+  ) {}
+}
+
+/** A route that takes a list of entries, and returns a result for each. A GET has one empty entry. */
+export interface Route<T> {
+  /** The path and the query. */
+  target: string;
+  /** Calls with the same key may share a request. */
+  shareKey?: string;
+  /** Returns the body of a POST, given entries that are separated by commas. */
+  body?: (entries: string) => string;
+  /** Extracts the results. It throws if the response has another shape. */
+  decode(response: unknown): (T | Failure)[];
+}
+
+export function isProblem(body: unknown): body is wire.Problem {
+  const type = (body as wire.Problem | null | undefined)?.type;
+  return typeof type === 'string' && type.startsWith(PROBLEM_PREFIX);
+}
+
+export function decodeProblem(problem: unknown): Failure {
+  if (!isProblem(problem)) throw new TypeError('the result is neither a success nor an error');
+  const code = problem.type.slice(PROBLEM_PREFIX.length);
+  const message = problem.detail ?? problem.title;
+  const error =
+    code === 'quota-exceeded' && problem.quota
+      ? new QuotaExceededError(message, problem.quota, problem)
+      : new NotAppliedError(code, message, { problem });
+  if (problem.outcome !== 'not_applied') return new Failure('unknown', error);
+  return new Failure(problem.retryable ? 'temporary' : 'refused', error);
+}
+
+export function batchRoute(tenant: string, atomic: boolean): Route<wire.Result> {
+  return {
+    target: withQuery('/v1/batch', atomic ? { atomic } : {}),
+    shareKey: atomic ? undefined : `batch ${tenant}`,
+    body: (entries) => `[${entries}]`,
+    decode: (results: wire.Result[]) => results.map(decodeOperation),
+  };
+}
+
+function decodeOperation(result: wire.Result): wire.Result | Failure {
+  return result.outcome === 'applied' && typeof result.value === 'string' ? result : decodeProblem(result.error);
+}
+
+/** How an event was counted. It is also a `duplicate` if an earlier attempt of the same call counted it. */
+export type EventStatus = 'accepted' | 'duplicate';
+
+export function eventsRoute(path: string): Route<EventStatus> {
+  return {
+    target: withQuery(path),
+    shareKey: path,
+    body: (entries) => `{"events":[${entries}]}`,
+    decode: ({ results }: { results: wire.EventResult[] }) => results.map(decodeEvent),
+  };
+}
+
+function decodeEvent({ status, reason, detail }: wire.EventResult): EventStatus | Failure {
+  if (status === 'accepted' || status === 'duplicate') return status;
+  if (status !== 'rejected' || !reason) throw new TypeError('the event was neither counted nor rejected');
+  return new Failure('refused', new EventRejectedError(reason, `the event was rejected: ${detail ?? reason}`));
+}
+
+export function quotaRoute(path: string): Route<wire.Consumption | wire.Reservation> {
+  return {
+    target: withQuery(path),
+    shareKey: path,
+    body: (entries) => `{"requests":[${entries}]}`,
+    decode: ({ results }: { results: wire.QuotaResult[] }) =>
+      results.map(({ consumption, reservation, error }) => {
+        const result = consumption ?? reservation;
+        return result?.quotas ? result : decodeProblem(error);
+      }),
+  };
+}
+
+/** Returns a GET route. The required field tells its responses from those of other servers. */
+export function readRoute<T>(path: string, query: Query, required: keyof T & string): Route<T> {
+  return {
+    target: withQuery(path, query),
+    decode(response: T) {
+      if (response[required] === undefined) throw new TypeError(`the field ${required} is missing`);
+      return [response];
+    },
+  };
+}
