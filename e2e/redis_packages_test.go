@@ -83,7 +83,11 @@ func javascriptProgram(t *testing.T, file string, env ...string) *exec.Cmd {
 	dir := repo.Path(t, "e2e/testdata/redis/javascript")
 	packages := pinnedDir(t, "redis-javascript", filepath.Join(dir, "package-lock.json"))
 	cmd := program(t, "node", filepath.Join(dir, file))
-	cmd.Env = append(append(os.Environ(), env...), "NODE_PATH="+filepath.Join(packages, "node_modules"))
+	path := filepath.Join(packages, "node_modules")
+	if file == "service.js" { // the build takes seconds, and no other program needs it
+		path += ":" + typeScriptLibraryPath(t)
+	}
+	cmd.Env = append(append(os.Environ(), env...), "NODE_PATH="+path)
 	return cmd
 }
 

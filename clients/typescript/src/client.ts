@@ -1,5 +1,5 @@
 import { type Amount, checkName, encodeAmount, encodeJson, encodeSegment, newId, type Query } from './encode.js';
-import { BatchError, invalid } from './errors.js';
+import { BatchError, invalid, UnknownOutcomeError } from './errors.js';
 import type * as wire from './openapi.js';
 import { Entry, Retrier, refuseOptions } from './retry.js';
 import { batchRoute, type EventStatus, eventsRoute, quotaRoute, type Route, readRoute } from './routes.js';
@@ -75,13 +75,13 @@ export class Client {
     return (await this.#operate({ op: 'delete', name }, options)).existed ?? false;
   }
 
-  /** Adds up to 10,000 items to a set, and returns how many were new. It fails like {@link batch}. */
-  async addItems(name: string, items: readonly string[], options: WriteOptions = {}): Promise<number> {
+  /** Adds up to 10,000 items to a set atomically, and returns how many were new. */
+  async addItems(name: string, items: Iterable<string> & object, options: WriteOptions = {}): Promise<number> {
     return this.#changeItems('addItem', name, items, options);
   }
 
-  /** Removes up to 10,000 items from a set, and returns how many were present. It fails like {@link batch}. */
-  async removeItems(name: string, items: readonly string[], options: WriteOptions = {}): Promise<number> {
+  /** Removes up to 10,000 items from a set atomically, and returns how many were present. */
+  async removeItems(name: string, items: Iterable<string> & object, options: WriteOptions = {}): Promise<number> {
     return this.#changeItems('removeItem', name, items, options);
   }
 
@@ -226,13 +226,20 @@ export class Client {
     return this.#sendOne(batchRoute(this.tenant, false), entry, { signal, timeoutMs });
   }
 
-  async #changeItems(op: Operation['op'], name: string, items: readonly string[], options: WriteOptions) {
-    const { id, ...call } = options;
-    // An ID identifies one write to a name, so each item needs its own.
-    const itemId = (index: number) => (id === undefined ? newId() : `${checkName('id', id)}/${index}`);
-    const operations = items.map((item, index) => ({ op, name, item, id: itemId(index) }));
-    const results = await this.batch(operations, call);
-    return results.filter((result) => result.changed).length;
+  async #changeItems(op: Operation['op'], name: string, items: Iterable<string>, options: WriteOptions) {
+    const { id = newId(), ...call } = options;
+    if (!items || typeof items !== 'object') throw invalid('items', 'must be a collection, such as an array');
+    // Each item needs its own ID, which must not depend on the caller's order. The first keeps the call's ID, so that
+    // the server rejects the batch if that is an expired UUIDv7.
+    const operations = [...new Set(items)].sort().map((item, i) => ({ op, name, item, id: i > 0 ? `${id}/${i}` : id }));
+    try {
+      const results = await this.batch(operations, { ...call, atomic: true });
+      return results.filter((result) => result.changed).length;
+    } catch (error) {
+      if (!(error instanceof BatchError)) throw error;
+      // To the caller, this is one write with one ID.
+      throw error.cause instanceof UnknownOutcomeError ? new UnknownOutcomeError(id, error.cause.cause) : error.cause;
+    }
   }
 
   #sendQuota(request: wire.QuotaRequest, options: CallOptions): Promise<wire.Consumption | wire.Reservation> {

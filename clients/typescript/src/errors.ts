@@ -58,7 +58,7 @@ export type Outcome<T = unknown> =
   | { outcome: 'not_applied'; id: string | undefined; error: NotAppliedError }
   | { outcome: 'unknown'; id: string; error: UnknownOutcomeError };
 
-/** Some of a call's operations, items or events failed. */
+/** Some of a call's operations or events failed. */
 export class BatchError extends QuipuError {
   override name = 'BatchError';
   /** `unknown` if any write is unknown, otherwise `partial` if any was applied. */

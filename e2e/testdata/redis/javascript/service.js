@@ -7,7 +7,7 @@ const IORedis = require('ioredis');
 const { RedisStore } = require('rate-limit-redis');
 const { RateLimiterRedis, RateLimiterRes } = require('rate-limiter-flexible');
 const { createClient } = require('redis');
-const { once, evalOnce } = require(`${process.env.RECIPES}/once.js`);
+const { once } = require('quipu-client/ioredis');
 
 const DAY = 24 * 3600;
 const limit = Number(process.env.LIMIT);
@@ -24,18 +24,19 @@ function flexible(options) {
 async function main() {
   const ioredis = new IORedis(process.env.REDIS_URL).on('error', ignore);
   const nodeRedis = await createClient({ url: process.env.REDIS_URL }).on('error', ignore).connect();
-  const connectFaulty = () => new IORedis(process.env.FAULTY_REDIS_URL, { retryStrategy: () => 1 }).on('error', ignore);
+  const connectFaulty = () => once(new IORedis(process.env.FAULTY_REDIS_URL, { retryStrategy: () => 1 }), { timeoutMs: 60_000 })
+    .on('error', ignore);
   const [commands, scripts] = [connectFaulty(), connectFaulty()];
   const store = new RedisStore({ sendCommand: (...command) => ioredis.call(...command) });
   const middleware = rateLimit({ store, limit, windowMs: 1000 * DAY, keyGenerator: (request) => request.params.key });
-  const script = "return redis.call('INCRBY', KEYS[1], ARGV[1])";
+  scripts.defineCommand('add', { numberOfKeys: 1, lua: "return redis.call('INCRBY', KEYS[1], ARGV[1])" });
 
   express()
     .get('/flexible-ioredis/:key', flexible({ storeClient: ioredis }))
     .get('/flexible-node-redis/:key', flexible({ storeClient: nodeRedis, useRedisPackage: true }))
     .get('/rate-limit-redis/:key', middleware, (_, response) => response.end())
-    .get('/ioredis-command/:key', async (request, response) => response.json(await once(commands, 'INCR', request.params.key)))
-    .get('/ioredis-script/:key', async (request, response) => response.json(await evalOnce(scripts, script, [request.params.key], [1])))
+    .get('/ioredis-command/:key', async (request, response) => response.json(await commands.incr(request.params.key)))
+    .get('/ioredis-script/:key', async (request, response) => response.json(await scripts.add(request.params.key, 1)))
     .use((error, _request, response, _next) => response.status(500).send(String(error)))
     .listen(Number(process.env.PORT), '127.0.0.1');
 }

@@ -1,0 +1,183 @@
+import assert from 'node:assert/strict';
+import { readFileSync } from 'node:fs';
+import { join } from 'node:path';
+import { after, before, test } from 'node:test';
+import { inspect } from 'node:util';
+import {
+  BatchError,
+  Client,
+  EventRejectedError,
+  type Fetch,
+  NotAppliedError,
+  newId,
+  QuotaExceededError,
+} from 'quipu-client';
+import * as undici from 'undici';
+import { collect, failure, type Node, QUIPU, run, startNode, tempDir, times } from './helpers.js';
+
+let node: Node;
+before(async () => {
+  node = await startNode();
+});
+after(() => node.stop());
+
+const connect = (fetch?: Fetch) =>
+  new Client({ addresses: node.url, tenant: newId(), attemptTimeoutMs: 30_000, fetch });
+
+test('an ID is a UUIDv7 of the current time', (t) => {
+  t.mock.method(Date, 'now', () => 0x0123_4567_89ab);
+  assert.match(newId(), /^01234567-89ab-7[\da-f]{3}-[89ab][\da-f]{3}-[\da-f]{12}$/);
+  assert.notEqual(newId(), newId());
+});
+
+test('writes that are repeated with their IDs return the original results', async () => {
+  const quipu = connect();
+  for (let i = 0; i < 2; i++) {
+    assert.equal(await quipu.add('n', 5, { id: 'add' }), '5');
+    assert.equal(await quipu.set('n', 7, { id: 'set' }), '5');
+    assert.equal(await quipu.reset('n', { id: 'reset' }), '7');
+    assert.equal(await quipu.delete('n', { id: 'delete' }), true);
+    assert.equal(await quipu.addItems('s', ['a', 'b', 'a'], { id: 'add' }), 2);
+    assert.equal(await quipu.removeItems('s', ['a', 'c'], { id: 'remove' }), 1);
+  }
+  assert.equal(await quipu.addItems('s', new Set(['b', 'a']), { id: 'add' }), 2);
+  await assert.rejects(quipu.addItems('s', ['a', 'x', 'y'], { id: 'add' }), { code: 'id-reused' });
+  assert.equal(await quipu.delete('n'), false);
+  assert.equal(await quipu.get('n'), '0');
+  assert.equal(await quipu.count('s'), 1);
+  assert.equal(await quipu.hasItem('s', 'a'), false);
+  assert.equal(await quipu.hasItem('s', 'b'), true);
+});
+
+test('amounts are exact', async () => {
+  const quipu = connect();
+  assert.equal(await quipu.add('n', 2n ** 63n - 1n), '9223372036854775807');
+  assert.equal(await quipu.add('n', '1000e-21'), '9223372036854775807.000000000000000001');
+  assert.equal(await quipu.add('n', '-0.10000000000000000000'), '9223372036854775806.900000000000000001');
+});
+
+test('arguments that would be changed or ignored are refused before sending', async (t) => {
+  const spy = t.mock.fn(fetch);
+  const quipu = connect(spy);
+  const amounts = [0.5, 2 ** 53, NaN, Infinity, '1e-19', '0.1234567890123456789', '', ' 1', null, undefined] as never[];
+  const calls = [
+    ...amounts.flatMap((amount) => [
+      quipu.add('n', amount),
+      quipu.sendEvents([{ name: 'n', value: amount }]),
+      quipu.consume([{ name: 'q', step: 'day', limit: 1 }], amount),
+    ]),
+    quipu.add('n', 1, { upper: '1e-19' }),
+    quipu.checkQuota({ name: 'q', step: 'day', limit: '1e-19' }),
+    quipu.add('\ud800', 1),
+    quipu.sendEvents([{ name: 'n', labels: { plan: '\ud800' } }]),
+    quipu.sendEvents([{ name: 'n', labels: new Map() as never }]),
+    quipu.usage('n', { labels: { plan: [] } }),
+    collect(quipu.counters({ prefix: '\ud800' })),
+    quipu.add('n', 1, { id: '' }),
+    quipu.addItems('s', 'ann' as never),
+    quipu.add('n', 1, { timeoutMs: Infinity }),
+    quipu.add('n', 1, { key: 'k' } as never),
+    quipu.batch([{ op: 'add', name: 'n' }], { id: 'k' } as never),
+  ];
+  await Promise.all(calls.map((call) => assert.rejects(call, { name: 'NotAppliedError', code: 'invalid' })));
+  assert.equal(spy.mock.callCount(), 0);
+  assert.throws(() => quipu.withTenant(undefined as never), NotAppliedError);
+  for (const addresses of [[], 'localhost:8080', 'http://user:secret@host']) {
+    assert.throws(() => new Client({ addresses }), NotAppliedError);
+  }
+});
+
+test('odd names work, or get an error if fetch would change the path', async () => {
+  for (const name of ['a/b', '../x', '%2E%2E', 'a\\b ?#+é😀', '.', '..']) {
+    const quipu = connect().withTenant(name);
+    const quota = { name, step: 'total', limit: 5 } as const;
+    assert.equal(await quipu.addItems(name, [name]), 1);
+    assert.equal(await quipu.hasItem(name, name), true);
+    if (name === '.' || name === '..') {
+      await assert.rejects(quipu.consume([quota], 2), /tenant cannot be/);
+      await assert.rejects(collect(connect().items(name)), /name cannot be/);
+      await assert.rejects(connect().checkQuota(quota), /name cannot be/);
+    } else {
+      await quipu.consume([quota], 2);
+      assert.deepEqual(await collect(quipu.items(name, { prefix: name })), [name]);
+      assert.equal((await quipu.checkQuota(quota)).used, '2');
+    }
+  }
+});
+
+test('a failed batch reports each operation', async () => {
+  for (const atomic of [false, true]) {
+    const quipu = connect();
+    const operations = [
+      { op: 'add', name: 'a' },
+      { op: 'add', name: 'b', upper: 0 },
+    ] as const;
+    const error = await failure(BatchError, quipu.batch(operations, { atomic }));
+    assert.equal(error.outcome, atomic ? 'not_applied' : 'partial');
+    assert.equal(error.results[0]?.outcome, atomic ? 'not_applied' : 'applied');
+    assert.equal((error.cause as NotAppliedError).code, 'out-of-bounds');
+    assert.equal(await quipu.get('a'), atomic ? '0' : '1');
+  }
+});
+
+test('a rejected event is an error', async () => {
+  const error = await failure(BatchError, connect().sendEvents([{ name: 'n' }, { name: 'n', time: new Date(1e12) }]));
+  assert.equal(error.outcome, 'partial');
+  assert.ok(error.cause instanceof EventRejectedError);
+  assert.equal(error.cause.code, 'too-old');
+});
+
+test('listings and reports fetch all pages', async () => {
+  const quipu = connect((url, init) => fetch(url.replace(/limit=\d+/, 'limit=2'), init));
+  const names = times(5, String);
+  await quipu.addItems('s', names);
+  await quipu.sendEvents(names.map((subject) => ({ name: 'n', subject, labels: { value: `v${subject}` } })));
+  assert.deepEqual(await collect(quipu.items('s')), names);
+  assert.equal((await collect(quipu.counters())).length, 5);
+  assert.equal((await collect(quipu.sets()))[0]?.count, '5');
+  const { rows } = await quipu.usage('n', { by: ['subject'], labels: { value: ['v0', 'v1', 'v4'] } });
+  assert.equal(rows.map((row) => row.subject).join(), '0,1,4');
+  assert.equal((await quipu.usage('n', { by: ['subject'], top: 3 })).rows.length, 3);
+});
+
+test('a reservation holds its amount until it is settled', async () => {
+  const quipu = connect();
+  const quota = { name: 'q', step: 'total', limit: 10 } as const;
+  const { id } = await quipu.reserve([quota], 8, { ttlMs: 3_600_000 });
+  assert.equal((await collect(quipu.reservations()))[0]?.id, id);
+  assert.equal((await failure(QuotaExceededError, quipu.consume([quota], 3))).quota.remaining, '2');
+  await failure(QuotaExceededError, quipu.checkQuota({ ...quota, amount: 3 }));
+  await quipu.settle(id, 0, { quotas: [{ name: 'q', step: 'total', amount: '0.5' }] });
+  assert.equal((await collect(quipu.quotas()))[0]?.remaining, '9.5');
+});
+
+test('tokens and a private CA', async (t) => {
+  const dir = tempDir();
+  const [cert, key, authFile] = [join(dir, 'cert'), join(dir, 'key'), `--auth-file=${join(dir, 'tokens')}`];
+  const request = 'req -x509 -newkey rsa:2048 -nodes -subj /CN=quipu -addext subjectAltName=IP:127.0.0.1';
+  await run('openssl', [...request.split(' '), '-out', cert, '-keyout', key]);
+  const created = await run(QUIPU, ['token', 'create', 'app', authFile, '--permission=write', '--all-tenants']);
+  const token = created.stdout.trim();
+  const secured = await startNode(authFile, '--tls-cert', cert, '--tls-key', key);
+  t.after(secured.stop);
+  const options = { addresses: secured.url.replace('http', 'https'), token, attemptTimeoutMs: 30_000 };
+
+  const spy = t.mock.fn(fetch);
+  const untrusted = await failure(NotAppliedError, new Client({ ...options, fetch: spy }).add('n', 1));
+  assert.match(untrusted.message, /certificate/);
+  assert.equal(spy.mock.callCount(), 1);
+
+  const program = `new (require('quipu-client').Client)(${JSON.stringify(options)}).add('n', 1)`;
+  await run(process.execPath, ['-e', program], { env: { NODE_EXTRA_CA_CERTS: cert } });
+
+  const dispatcher = new undici.Agent({ connect: { ca: readFileSync(cert) } });
+  const trusting: Fetch = (url, init) => undici.fetch(url, { ...init, dispatcher });
+  const quipu = new Client({ ...options, fetch: trusting });
+  assert.equal(await quipu.add('n', 1), '2');
+  await assert.rejects(new Client({ ...options, token: 'x', fetch: trusting }).get('n'), { code: 'unauthenticated' });
+
+  const echo: Fetch = async (_, init) => Response.json(init.headers, { status: 400 });
+  const echoed = await failure(NotAppliedError, new Client({ token, fetch: echo }).get('n'));
+  assert.ok(!inspect([quipu, untrusted, echoed], { depth: null, showHidden: true }).includes(token));
+  assert.throws(() => new Client({ token: `${token}\n` }), /visible ASCII/);
+});

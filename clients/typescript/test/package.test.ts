@@ -1,0 +1,52 @@
+import assert from 'node:assert/strict';
+import { cpSync, existsSync, mkdirSync, readFileSync, symlinkSync, writeFileSync } from 'node:fs';
+import { basename, join } from 'node:path';
+import { after, before, test } from 'node:test';
+import { type Node, PACKAGE, run, startNode, tempDir } from './helpers.js';
+
+let node: Node;
+before(async () => {
+  node = await startNode();
+});
+after(() => node.stop());
+
+const read = (...path: string[]) => readFileSync(join(...path), 'utf8');
+
+function readmeBlocks(language: string): string[] {
+  const blocks = read(PACKAGE, 'README.md').matchAll(/^```(\w+)\n(.*?)^```/gms);
+  return [...blocks].filter((block) => block[1] === language).map((block) => block[2] ?? '');
+}
+
+test('the wire types are current', async () => {
+  const output = join(tempDir(), 'openapi.ts');
+  await run(process.execPath, [join(PACKAGE, 'scripts/generate.mjs'), node.url, output]);
+  assert.ok(read(output) === read(PACKAGE, 'src/openapi.ts'), 'start a node, and run "npm run generate"');
+});
+
+test("the README's commands install the package from a clone, and its examples work", async () => {
+  const dir = tempDir();
+  const filter = (path: string) => !['node_modules', 'dist', 'build'].includes(basename(path));
+  cpSync(PACKAGE, join(dir, 'quipu/clients/typescript'), { recursive: true, filter });
+  const cwd = join(dir, 'project');
+  mkdirSync(cwd);
+  writeFileSync(join(cwd, 'package.json'), '{}');
+  const env = { ...process.env, npm_config_prefer_offline: 'true', npm_config_audit: 'false', FORCE_COLOR: '0' };
+  await run('sh', ['-ec', readmeBlocks('sh')[0] ?? ''], { cwd, env });
+  assert.ok(existsSync(join(cwd, 'node_modules/quipu-client/LICENSE')));
+  assert.ok(!existsSync(join(cwd, 'node_modules/ioredis')));
+  await run(process.execPath, ['-e', "new (require('quipu-client').Client)()"], { cwd });
+
+  for (const name of ['ioredis', '@types']) {
+    symlinkSync(join(PACKAGE, 'node_modules', name), join(cwd, 'node_modules', name));
+  }
+  const program = readmeBlocks('ts')
+    .join('')
+    .replaceAll('http://127.0.0.1:8080', node.url)
+    .replaceAll(':6380', `:${node.redisPort}`);
+  writeFileSync(join(cwd, 'readme.mts'), program);
+  const flags = '--strict --module node16 --lib es2022 --skipLibCheck readme.mts';
+  await run(join(PACKAGE, 'node_modules/.bin/tsc'), flags.split(' '), { cwd });
+  const { stdout } = await run(process.execPath, ['readme.mjs'], { cwd, env });
+  const comments = [...program.matchAll(/console\.log.*; \/\/ (.*)/g)].map((match) => match[1]);
+  assert.deepEqual(stdout.trim().split('\n'), comments);
+});
