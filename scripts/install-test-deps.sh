@@ -13,6 +13,7 @@ require redis-benchmark redis-tools
 require prometheus-redis-exporter prometheus-redis-exporter
 require strace strace
 require curl curl
+require openssl openssl
 require ps procps
 require gcc build-essential # for the race detector
 require systemd-analyze systemd
@@ -97,6 +98,8 @@ requirements=$testdata/redis/python/requirements.txt
 install_python "$(pinned redis-python "$requirements")" --no-deps --requirement "$requirements"
 requirements=$(dirname "$0")/../examples/services/fastapi/requirements.txt
 install_python "$(pinned fastapi "$requirements")" --no-deps --requirement "$requirements"
+requirements=$(dirname "$0")/../clients/python/requirements-dev.txt
+install_python "$(pinned library-python "$requirements")" --no-deps --requirement "$requirements"
 
 # install_javascript NAME DIR installs the packages that DIR/package-lock.json pins.
 install_javascript() {

@@ -1,0 +1,66 @@
+"""Exactly-once counters, usage events and quotas with Quipu. Start with Client or AsyncClient."""
+
+from ._blocking import Client
+from ._client import AsyncClient
+from ._errors import (
+    AccessDeniedError,
+    EventRejectedError,
+    InvalidError,
+    NotAppliedError,
+    Outcome,
+    Part,
+    PartlyAppliedError,
+    QuipuError,
+    QuotaExceededError,
+    UnavailableError,
+    UnknownOutcomeError,
+)
+from ._types import (
+    Consumption,
+    Counter,
+    Event,
+    EventResult,
+    ItemSet,
+    Op,
+    OpenReservation,
+    Quota,
+    QuotaStatus,
+    Reservation,
+    Result,
+    Step,
+    Usage,
+    UsageRow,
+)
+from ._values import Amount, new_id
+
+__all__ = [
+    "AccessDeniedError",
+    "Amount",
+    "AsyncClient",
+    "Client",
+    "Consumption",
+    "Counter",
+    "Event",
+    "EventRejectedError",
+    "EventResult",
+    "InvalidError",
+    "ItemSet",
+    "NotAppliedError",
+    "Op",
+    "OpenReservation",
+    "Outcome",
+    "Part",
+    "PartlyAppliedError",
+    "QuipuError",
+    "Quota",
+    "QuotaExceededError",
+    "QuotaStatus",
+    "Reservation",
+    "Result",
+    "Step",
+    "UnavailableError",
+    "UnknownOutcomeError",
+    "Usage",
+    "UsageRow",
+    "new_id",
+]

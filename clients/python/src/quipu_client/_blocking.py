@@ -1,0 +1,112 @@
+"""The blocking client, which runs the coroutines of AsyncClient on a transport that never suspends them."""
+
+from __future__ import annotations
+
+import copy
+import functools
+import ssl
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
+from typing import Concatenate, ParamSpec, TypeVar, cast
+
+from ._client import DEFAULT_ATTEMPT_TIMEOUT, DEFAULT_SERVER, DEFAULT_TIMEOUT, AsyncClient
+from ._transport import BlockingTransport
+
+P = ParamSpec("P")
+T = TypeVar("T")
+
+
+class _BlockingCalls(AsyncClient):
+    _transport = BlockingTransport
+
+
+def _finish(call: Awaitable[T]) -> T:
+    try:
+        next(call.__await__())
+    except StopIteration as stop:
+        return cast(T, stop.value)
+    raise AssertionError("a blocking call awaited something other than its transport")
+
+
+def _method(method: Callable[Concatenate[AsyncClient, P], Awaitable[T]]) -> Callable[Concatenate[Client, P], T]:
+    @functools.wraps(method)
+    def call(self: Client, /, *args: P.args, **kwargs: P.kwargs) -> T:
+        return _finish(method(self._calls, *args, **kwargs))
+
+    return call
+
+
+def _iterator(
+    method: Callable[Concatenate[AsyncClient, P], AsyncIterator[T]],
+) -> Callable[Concatenate[Client, P], Iterator[T]]:
+    @functools.wraps(method)
+    def iterate(self: Client, /, *args: P.args, **kwargs: P.kwargs) -> Iterator[T]:
+        elements = method(self._calls, *args, **kwargs)
+        while True:
+            try:
+                yield _finish(anext(elements))
+            except StopAsyncIteration:
+                return
+
+    return iterate
+
+
+class Client:
+    """A client for one Quipu cluster. It connects on demand, and is safe across threads and fork.
+
+    Args:
+        servers: Addresses as host:port or URLs, in a sequence or separated by commas. A retry goes to the next one.
+        tenant: The tenant of all calls.
+        token: The secret of a token, if the cluster requires one.
+        tls: Enables TLS with these settings. An https URL needs none if a public authority signed its certificate.
+        timeout: Seconds for a call with all its retries, or for one page of a listing or report.
+        attempt_timeout: Seconds after which an attempt is given up and retried.
+    """
+
+    def __init__(
+        self,
+        servers: str | Sequence[str] = DEFAULT_SERVER,
+        *,
+        tenant: str = "default",
+        token: str | None = None,
+        tls: ssl.SSLContext | None = None,
+        timeout: float = DEFAULT_TIMEOUT,
+        attempt_timeout: float = DEFAULT_ATTEMPT_TIMEOUT,
+    ) -> None:
+        self._calls: AsyncClient = _BlockingCalls(
+            servers, tenant=tenant, token=token, tls=tls, timeout=timeout, attempt_timeout=attempt_timeout
+        )
+
+    def with_tenant(self, tenant: str) -> Client:
+        """Returns a client for another tenant that shares this client's connections."""
+        client = copy.copy(self)
+        client._calls = self._calls.with_tenant(tenant)
+        return client
+
+    def __enter__(self) -> Client:
+        return self
+
+    def __exit__(self, *exception: object) -> None:
+        self.close()
+
+    close = _method(AsyncClient.aclose)
+    add = _method(AsyncClient.add)
+    get = _method(AsyncClient.get)
+    set = _method(AsyncClient.set)
+    reset = _method(AsyncClient.reset)
+    delete = _method(AsyncClient.delete)
+    add_items = _method(AsyncClient.add_items)
+    remove_items = _method(AsyncClient.remove_items)
+    has_item = _method(AsyncClient.has_item)
+    count = _method(AsyncClient.count)
+    batch = _method(AsyncClient.batch)
+    send_events = _method(AsyncClient.send_events)
+    usage = _method(AsyncClient.usage)
+    consume = _method(AsyncClient.consume)
+    reserve = _method(AsyncClient.reserve)
+    settle = _method(AsyncClient.settle)
+    check_quota = _method(AsyncClient.check_quota)
+    counters = _iterator(AsyncClient.counters)
+    sets = _iterator(AsyncClient.sets)
+    items = _iterator(AsyncClient.items)
+    quotas = _iterator(AsyncClient.quotas)
+    reservations = _iterator(AsyncClient.reservations)

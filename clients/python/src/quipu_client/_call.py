@@ -1,0 +1,268 @@
+"""The rules for retries and outcomes, for both clients."""
+
+import asyncio
+import copy
+import itertools
+import json
+import logging
+import math
+import random
+import re
+import ssl
+import time
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass
+from typing import Any, Generic, Literal, TypeVar
+
+import httpx
+
+from ._errors import InvalidError, Part, PartlyAppliedError, QuipuError, UnavailableError, UnknownOutcomeError
+from ._transport import Attempt, Transport
+from ._values import encode_json, expect, new_id
+from ._wire import MALFORMED, Failure, decode_foreign, decode_problem, is_problem
+
+T = TypeVar("T")
+
+_MIN_BACKOFF = 0.01
+_MAX_BACKOFF = 1.0
+_jitter = random.SystemRandom()  # independent of the application's seed, and of forks
+_log = logging.getLogger("quipu_client")
+
+
+def backoff() -> Iterator[float]:
+    """Yields the seconds to wait before each retry."""
+    delay = _MIN_BACKOFF
+    while True:
+        yield delay * _jitter.uniform(0.5, 1.5)
+        delay = min(2 * delay, _MAX_BACKOFF)
+
+
+@dataclass
+class Entry:
+    """One write or read of a call, with its state after the attempts so far. A read has no ID."""
+
+    id: str | None = None
+    body: object = None
+    result: Any = None
+    failure: Failure | None = None
+    maybe_applied: bool = False
+
+    @property
+    def applied(self) -> bool:
+        return self.id is not None and self.result is not None
+
+    def record(self, result: object) -> None:
+        if isinstance(result, Failure):
+            self.failure = result
+            self.maybe_applied |= result.maybe_applied
+        else:
+            self.failure = None
+            self.result = result
+
+    def report(self) -> Part:
+        if self.failure is None:
+            return Part(self.id, "applied", self.result, None)
+        if self.id is None or not self.maybe_applied:
+            return Part(self.id, "not_applied", None, self.failure.error)
+        # A refusal says nothing about an earlier attempt, which may even be still on its way.
+        error = UnknownOutcomeError(f"the outcome is unknown: repeat the write only with the ID {self.id!r}")
+        error.id = self.id
+        error.__cause__ = self.failure.error
+        return Part(self.id, "unknown", None, error)
+
+
+@dataclass
+class Call(Generic[T]):
+    """A request that may take several attempts."""
+
+    method: Literal["GET", "POST"]
+    target: str
+    entries: list[Entry]
+    decode: Callable[[Any], T | Failure]  # decodes the result of one entry
+    envelope: str | None = None  # the field of the request that holds the entries; None for a bare array
+    id: str | None = None  # the ID that repeats the whole call, if it has several entries
+
+    def encode(self, pending: list[Entry]) -> bytes | None:
+        if self.method == "GET":
+            return None
+        bodies = [entry.body for entry in pending]
+        return encode_json({self.envelope: bodies} if self.envelope else bodies)
+
+    def record(self, pending: list[Entry], attempt: Attempt) -> None:
+        response = attempt.response
+        if response is None:
+            server = attempt.request.url.netloc.decode()
+            error = UnavailableError(f"no response from {server}: {attempt.error!r}")
+            error.__cause__ = attempt.error
+            for entry in pending:
+                # Keep the reason that a server gave, such as "disk-full": it says more than a failure to connect.
+                if attempt.sent or entry.failure is None or entry.failure.error.code == error.code:
+                    entry.record(Failure(error, retryable=True, maybe_applied=attempt.sent))
+            return
+        results = self._decode_all(response.status_code, attempt.body, len(pending))
+        for entry, result in zip(pending, results, strict=True):
+            entry.record(result)
+            if "Quipu-Retried" in response.headers:  # the response describes only the load balancer's last attempt
+                entry.maybe_applied = True
+
+    def _decode_all(self, status: int, body: bytearray, count: int) -> Sequence[T | Failure]:
+        try:
+            data = json.loads(body)
+            if is_problem(data):
+                return [decode_problem(data)] * count
+            if self.method == "GET":
+                return [self.decode(data)]
+            results = expect(list, data["results"] if self.envelope else data)
+            if len(results) == count:
+                return [self.decode(result) for result in results]
+        except MALFORMED:
+            pass
+        return [decode_foreign(status)] * count
+
+    def error(self) -> QuipuError | None:
+        """Returns the error that describes all entries, or None if they all succeeded."""
+        parts = tuple(entry.report() for entry in self.entries)
+        errors = [part.error for part in parts if part.error is not None]
+        if not errors:
+            return None
+        id = parts[0].id if len(parts) == 1 else self.id
+        unknown = [error for error in errors if isinstance(error, UnknownOutcomeError)]
+        # The code "aborted" only means that another operation failed.
+        first = next((error for error in unknown or errors if error.code != "aborted"), errors[0])
+        error: QuipuError
+        if unknown and id is None:
+            error = UnknownOutcomeError(
+                f"{len(unknown)} of {len(parts)} outcomes are unknown: repeat the writes only with the IDs in .parts"
+            )
+        elif not unknown and any(entry.applied for entry in self.entries):
+            error = PartlyAppliedError(f"{len(errors)} of {len(parts)} parts failed, and the rest are applied: {first}")
+        else:
+            error = copy.copy(first)
+        error.id = id
+        error.parts = parts
+        error.__cause__ = first.__cause__
+        return error
+
+
+class Cluster:
+    """Runs calls on a list of servers. The clients of all tenants share it."""
+
+    def __init__(
+        self,
+        servers: str | Sequence[str],
+        token: str | None,
+        tls: ssl.SSLContext | None,
+        timeout: float,
+        attempt_timeout: float,
+        transport: type[Transport],
+    ) -> None:
+        addresses = servers.split(",") if isinstance(servers, str) else servers
+        self._servers = [_base_url(address.strip(), tls is not None) for address in addresses]
+        if not self._servers:
+            raise InvalidError("servers is empty: must have at least one address")
+        self._current = 0
+        self._timeout = _check_seconds("timeout", timeout)
+        self._attempt_timeout = _check_seconds("attempt_timeout", attempt_timeout)
+
+        # Unlike a dict, httpx.Headers hides the token when it is printed.
+        self._headers = httpx.Headers({"Accept-Encoding": "identity"})
+        if token:
+            if not re.fullmatch("[!-~]+", token):
+                raise InvalidError("token must contain only visible ASCII characters, without spaces or line breaks")
+            self._headers["Authorization"] = f"Bearer {token}"
+
+        if tls is None and any(server.startswith("https:") for server in self._servers):
+            tls = httpx.create_ssl_context()
+        # Without a context, httpx would load all root certificates for each connection, even for plain HTTP.
+        self.transport = transport(tls or ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT))
+
+    async def run(self, call: Call[T]) -> list[T]:
+        """Returns the result of each entry, or raises an error if any failed."""
+        if not call.entries:
+            return []
+        try:
+            await self._retry(call)
+        except asyncio.CancelledError as cancellation:
+            # Timeouts and task groups need this very exception, so only its cause can report the outcome.
+            raise cancellation from call.error()
+        if error := call.error():
+            raise error
+        return [entry.result for entry in call.entries]
+
+    async def _retry(self, call: Call[T]) -> None:
+        """Tries each server in turn, and backs off after each round."""
+        deadline = time.monotonic() + self._timeout
+        delays = backoff()
+        index = self._current
+        untrusted = set()
+        for number in itertools.count(1):
+            pending = [entry for entry in call.entries if not entry.applied]
+            attempt = Attempt(self._request(self._servers[index], call, pending), self._attempt_timeout, deadline)
+            try:
+                await self.transport.send(attempt)
+            finally:
+                call.record(pending, attempt)
+            temporary = [entry.failure.error for entry in pending if entry.failure and entry.failure.retryable]
+            if not temporary:
+                self._current = index
+                return
+            _log.debug("attempt %d failed: %s", number, temporary[0])
+
+            if _is_tls_mismatch(attempt.error):
+                untrusted.add(index)
+            if len(untrusted) == len(self._servers) and not any(entry.maybe_applied for entry in pending):
+                return  # waiting does not fix a configuration
+            index = self._current = (index + 1) % len(self._servers)
+            delay = 0.0
+            if number % len(self._servers) == 0:
+                delay = next(delays)
+                if attempt.response is not None and attempt.response.headers.get("Retry-After", "0") != "0":
+                    delay = _MAX_BACKOFF * _jitter.uniform(1, 1.5)  # the header asks for at least a second
+            if time.monotonic() + delay >= deadline:
+                return
+            await self.transport.sleep(delay)
+
+    def _request(self, server: str, call: Call[T], pending: list[Entry]) -> httpx.Request:
+        headers = self._headers.copy()
+        if call.method == "POST":
+            headers["Content-Type"] = "application/json"
+            if call.envelope is None:
+                headers["Idempotency-Key"] = new_id()  # only tells load balancers that they may retry a batch
+        try:
+            return httpx.Request(call.method, server + call.target, headers=headers, content=call.encode(pending))
+        except httpx.InvalidURL as error:
+            raise InvalidError(f"the request cannot be encoded: {error}") from None
+
+
+def _check_seconds(field: str, value: float) -> float:
+    if not isinstance(value, int | float) or not 0 < value < math.inf:
+        raise InvalidError(f"{field} is {value!r}: must be a positive number of seconds")
+    return value
+
+
+def _base_url(address: str, require_tls: bool) -> str:
+    if "@" in address:  # do not quote a password
+        raise InvalidError("a server address must not contain a user name or password: pass the token separately")
+    malformed = InvalidError(f"server address {address!r} is malformed: use host:port, or an http or https URL")
+    if "://" not in address:
+        if not re.search(r":\d+$", address):
+            raise malformed
+        address = ("https://" if require_tls else "http://") + address
+    try:
+        url = httpx.URL(address)
+        url.host.encode("idna")  # as the socket module will
+    except (httpx.InvalidURL, UnicodeError):
+        raise malformed from None
+    valid_port = url.port is None or 0 < url.port < 65536
+    if url.scheme not in ("http", "https") or not url.host or not valid_port or re.search("[?#]", address):
+        raise malformed
+    if require_tls and url.scheme == "http":
+        raise InvalidError(f"server address {address!r} is not encrypted, but tls is set: use https")
+    return str(url).rstrip("/")
+
+
+def _is_tls_mismatch(error: BaseException | None) -> bool:
+    """Reports whether the server has an untrusted certificate, or no TLS."""
+    while error is not None and not isinstance(error, ssl.SSLError):
+        error = error.__cause__ or error.__context__
+    return getattr(error, "reason", None) in ("CERTIFICATE_VERIFY_FAILED", "WRONG_VERSION_NUMBER")

@@ -1,0 +1,333 @@
+"""Defines each call once, as a coroutine. _blocking.py runs the same coroutines without an event loop."""
+
+from __future__ import annotations
+
+import copy
+import ssl
+from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
+from dataclasses import replace
+from datetime import date, timedelta
+from decimal import Decimal
+from typing import Any, ClassVar, Literal, TypeVar
+from urllib.parse import urlencode
+
+from . import _wire
+from ._call import Call, Cluster, Entry
+from ._errors import InvalidError
+from ._transport import AsyncioTransport, Transport
+from ._types import (
+    Consumption,
+    Counter,
+    Event,
+    EventResult,
+    ItemSet,
+    Op,
+    OpenReservation,
+    Quota,
+    QuotaStatus,
+    Reservation,
+    Result,
+    Step,
+    Usage,
+)
+from ._values import (
+    Amount,
+    check_text,
+    encode_amount,
+    encode_duration,
+    encode_optional_amount,
+    encode_segment,
+    encode_time,
+    expect,
+    id_or_new,
+    without_none,
+)
+
+T = TypeVar("T")
+
+DEFAULT_SERVER = "127.0.0.1:8080"
+DEFAULT_TIMEOUT = 30.0
+DEFAULT_ATTEMPT_TIMEOUT = 7.0
+_USAGE_PAGE_ROWS = 10_000
+
+
+class AsyncClient:
+    """A client for asyncio. It has the same arguments and methods as Client.
+
+    A canceled write may still be applied. To be able to repeat it, pass an ID from new_id.
+    """
+
+    _transport: ClassVar[type[Transport]] = AsyncioTransport
+
+    def __init__(
+        self,
+        servers: str | Sequence[str] = DEFAULT_SERVER,
+        *,
+        tenant: str = "default",
+        token: str | None = None,
+        tls: ssl.SSLContext | None = None,
+        timeout: float = DEFAULT_TIMEOUT,
+        attempt_timeout: float = DEFAULT_ATTEMPT_TIMEOUT,
+    ) -> None:
+        self._tenant = check_text("tenant", tenant)
+        self._cluster = Cluster(servers, token, tls, timeout, attempt_timeout, self._transport)
+
+    def with_tenant(self, tenant: str) -> AsyncClient:
+        """Returns a client for another tenant that shares this client's connections."""
+        client = copy.copy(self)
+        client._tenant = check_text("tenant", tenant)
+        return client
+
+    async def aclose(self) -> None:
+        """Closes the idle connections. There is nothing to flush, and a later call connects again."""
+        await self._cluster.transport.close()
+
+    async def __aenter__(self) -> AsyncClient:
+        return self
+
+    async def __aexit__(self, *exception: object) -> None:
+        await self.aclose()
+
+    async def add(
+        self,
+        name: str,
+        delta: Amount = 1,
+        *,
+        lower: Amount | None = None,
+        upper: Amount | None = None,
+        ttl: timedelta | None = None,
+        id: str | None = None,
+    ) -> Decimal:
+        """Adds to a counter, and returns its new value. A value outside the bounds fails with "out-of-bounds"."""
+        [result] = await self.batch([Op.add(name, delta, lower=lower, upper=upper, ttl=ttl, id=id)])
+        return result.value
+
+    async def get(self, name: str) -> Decimal:
+        """Returns the value of a counter, or 0 if it does not exist."""
+        [result] = await self.batch([Op.get(name)])
+        return result.value
+
+    async def set(self, name: str, value: Amount, *, ttl: timedelta | None = None, id: str | None = None) -> Decimal:
+        """Sets or creates a counter, and returns its previous value."""
+        [result] = await self.batch([Op.set(name, value, ttl=ttl, id=id)])
+        return result.old
+
+    async def reset(self, name: str, *, id: str | None = None) -> Decimal:
+        """Sets a counter to 0, and returns its previous value."""
+        [result] = await self.batch([Op.reset(name, id=id)])
+        return result.old
+
+    async def delete(self, name: str, *, id: str | None = None) -> bool:
+        """Deletes a counter or a set, and returns whether it existed."""
+        [result] = await self.batch([Op.delete(name, id=id)])
+        return result.existed
+
+    async def add_items(self, name: str, items: Iterable[str], *, id: str | None = None) -> int:
+        """Adds up to 10,000 items to a set atomically, and returns how many were new."""
+        results = await self._write_items("addItem", name, items, id_or_new(id))
+        return sum(not result.item_existed for result in results)
+
+    async def remove_items(self, name: str, items: Iterable[str], *, id: str | None = None) -> int:
+        """Removes up to 10,000 items from a set atomically, and returns how many it had."""
+        results = await self._write_items("removeItem", name, items, id_or_new(id))
+        return sum(result.item_existed for result in results)
+
+    async def has_item(self, name: str, item: str) -> bool:
+        """Returns whether a set has an item."""
+        [result] = await self.batch([Op.has_item(name, item)])
+        return result.item_existed
+
+    async def count(self, name: str) -> int:
+        """Returns the number of items in a set, or 0 if it does not exist."""
+        [result] = await self.batch([Op.count(name)])
+        return int(result.value)
+
+    async def batch(self, ops: Iterable[Op], *, atomic: bool = False) -> list[Result]:
+        """Runs up to 10,000 operations. If any fails, it raises an error that has the outcome of each.
+
+        An atomic batch applies all writes in order, or none. Otherwise they are independent, and a retried write can
+        be applied after a later one. Writes to the same name need different IDs.
+        """
+        return await self._batch(ops, atomic, id=None)
+
+    async def send_events(self, events: Iterable[Event]) -> list[EventResult]:
+        """Counts up to 10,000 events. If any is rejected, it raises an error that has the outcome of each."""
+        bodies = [_wire.encode_event(event) for event in events]
+        entries = [Entry(body["id"], body) for body in bodies]
+        return await self._cluster.run(Call("POST", self._target("events"), entries, _wire.decode_event, "events"))
+
+    async def usage(
+        self,
+        name: str,
+        *,
+        start: date | None = None,
+        end: date | None = None,
+        step: Literal["hour", "day", "week", "month", "year", "total"] | None = None,
+        subject: str | None = None,
+        labels: Mapping[str, str | Sequence[str]] | None = None,
+        by: str | Sequence[str] = (),
+        top: int | None = None,
+        kind: Literal["counter", "set"] | None = None,
+    ) -> Usage:
+        """Returns a whole report of the events with a name, which it fetches in pages.
+
+        Args:
+            start, end: Dates in the tenant's time zone, or datetimes at whole hours. The end is exclusive.
+            step: The period of a row. The default is "day", or "total" with top.
+            subject: Selects the events of one subject.
+            labels: Selects the events that have, for each label, one of the given values.
+            by: What to keep apart: "subject", the names of labels, or "*" for all labels.
+            top: Selects that many rows with the largest values.
+            kind: Needed only if the name has history of both kinds.
+        """
+        filters: list[str] = []
+        for label, values in (labels or {}).items():
+            if not _strings(values):
+                raise InvalidError(f"label {label!r} has no values: must have at least one")
+            filters += (f"{label}={value}" for value in _strings(values))
+        query = {
+            "name": name,
+            "from": encode_time("start", start),
+            "to": encode_time("end", end),
+            "step": step,
+            "subject": subject,
+            "label": filters,
+            "by": ",".join(_strings(by)) or None,
+            "top": top,
+            "kind": kind,
+            "limit": _USAGE_PAGE_ROWS if top is None else None,
+        }
+        report, cursor = await self._get("usage", _wire.decode_usage_page, **query)
+        while cursor:
+            page, cursor = await self._get("usage", _wire.decode_usage_page, **query, cursor=cursor)
+            report.rows.extend(page.rows)
+            report = replace(report, closed=report.closed and page.closed)
+        return report
+
+    async def consume(self, quotas: Iterable[Quota], amount: Amount = 1, *, id: str | None = None) -> Consumption:
+        """Uses an amount of each quota. If any has no room, it changes nothing and raises QuotaExceededError."""
+        body = {"quotas": [_wire.encode_quota(quota, amount) for quota in quotas]}
+        return await self._write_quotas(id_or_new(id), _wire.decode_consumption, consume=body)
+
+    async def reserve(
+        self, quotas: Iterable[Quota], amount: Amount = 1, *, ttl: timedelta | None = None, id: str | None = None
+    ) -> Reservation:
+        """Holds an amount of each quota until settle, or for ttl (default 10 minutes). It is denied like consume."""
+        body = without_none(
+            quotas=[_wire.encode_quota(quota, amount) for quota in quotas],
+            timeoutMs=encode_duration("ttl", ttl),
+        )
+        return await self._write_quotas(id_or_new(id), _wire.decode_reservation, reserve=body)
+
+    async def settle(
+        self, id: str, amount: Amount, *, amounts: Mapping[tuple[str, Step], Amount] | None = None
+    ) -> Reservation:
+        """Ends a reservation, and counts the real amount, even above the limit. The amount 0 cancels it.
+
+        amounts gives single quotas their own amounts, by name and step.
+        """
+        quotas = [
+            {"name": name, "step": step, "amount": encode_amount("amounts", value)}
+            for (name, step), value in (amounts or {}).items()
+        ]
+        body = without_none(amount=encode_amount("amount", amount), quotas=quotas or None)
+        return await self._write_quotas(check_text("id", id), _wire.decode_reservation, settle=body)
+
+    async def check_quota(self, quota: Quota) -> QuotaStatus:
+        """Returns the status of the current period. It changes nothing."""
+        return await self._get(
+            f"quotas/{encode_segment('name', quota.name)}",
+            _wire.decode_quota,
+            step=quota.step,
+            limit=encode_amount("limit", quota.limit),
+            startDate=encode_time("start_date", quota.start_date),
+        )
+
+    def counters(self, prefix: str = "") -> AsyncIterator[Counter]:
+        """Iterates over the counters, in byte order of their names."""
+        return self._list("counters", _wire.decode_counter, prefix=prefix)
+
+    def sets(self, prefix: str = "") -> AsyncIterator[ItemSet]:
+        """Iterates over the item sets, in byte order of their names."""
+        return self._list("sets", _wire.decode_set, prefix=prefix)
+
+    def items(self, name: str, prefix: str = "") -> AsyncIterator[str]:
+        """Iterates over the items of a set, in byte order."""
+        return self._list(f"sets/{encode_segment('name', name)}/items", str, prefix=prefix)
+
+    def quotas(self, prefix: str = "", *, min_share: Amount | None = None) -> AsyncIterator[QuotaStatus]:
+        """Iterates over the quotas that admitted a call in their current or previous period.
+
+        min_share, from 0 to 1, selects those that have used at least that share of their limit.
+        """
+        share = encode_optional_amount("min_share", min_share)
+        return self._list("quotas", _wire.decode_quota, prefix=prefix, minShare=share)
+
+    def reservations(self, prefix: str = "") -> AsyncIterator[OpenReservation]:
+        """Iterates over the open reservations."""
+        return self._list("reservations", _wire.decode_open_reservation, prefix=prefix)
+
+    async def _batch(self, ops: Iterable[Op], atomic: bool, id: str | None) -> list[Result]:
+        bodies = [_wire.encode_op(op, self._tenant) for op in ops]
+        _check_reads_follow_writes(bodies)
+        entries = [Entry(body.get("key"), body) for body in bodies]
+        target = "/v1/batch?int64=string" + ("&atomic=true" if atomic else "")
+        return await self._cluster.run(Call("POST", target, entries, _wire.decode_result, id=id))
+
+    async def _write_items(
+        self, kind: Literal["addItem", "removeItem"], name: str, items: Iterable[str], id: str
+    ) -> list[Result]:
+        if isinstance(items, str):
+            raise InvalidError(f"items is the string {items!r}: must be a collection, such as [{items!r}]")
+        # Each item needs its own ID, which must not depend on the order in which a process iterates over a set.
+        # The first keeps the call's ID, so that the server still rejects the batch if that is an expired UUIDv7.
+        ordered = sorted({check_text("item", item) for item in items})
+        ops = [Op(kind, name, item=item, id=f"{id}/{i}" if i else id) for i, item in enumerate(ordered)]
+        return await self._batch(ops, atomic=True, id=id)
+
+    async def _write_quotas(self, id: str, decode: Callable[[Any], T | _wire.Failure], **action: object) -> T:
+        entry = Entry(id, {"id": id, **action})
+        call: Call[T] = Call("POST", self._target("quota-batch"), [entry], decode, "requests")
+        [result] = await self._cluster.run(call)
+        return result
+
+    async def _get(self, path: str, decode: Callable[[Any], T], /, **query: object) -> T:
+        call: Call[T] = Call("GET", self._target(path, **query), [Entry()], decode)
+        [result] = await self._cluster.run(call)
+        return result
+
+    async def _list(self, path: str, decode: Callable[[Any], T], /, **query: object) -> AsyncIterator[T]:
+        field = path.rpartition("/")[2]
+
+        def decode_page(data: Any) -> tuple[list[T], str]:
+            return [decode(element) for element in expect(list, data[field])], expect(str, data["cursor"])
+
+        cursor = None
+        while cursor != "":
+            elements, cursor = await self._get(path, decode_page, **query, cursor=cursor)
+            for element in elements:
+                yield element
+
+    def _target(self, path: str, /, **query: object) -> str:
+        try:
+            encoded = urlencode(without_none(**query, int64="string"), doseq=True)
+        except UnicodeEncodeError as error:
+            raise InvalidError(f"{error.object!r} has a surrogate: must be valid Unicode") from None
+        return f"/v1/tenants/{encode_segment('tenant', self._tenant)}/{path}?{encoded}"
+
+
+def _strings(value: str | Sequence[str]) -> Sequence[str]:
+    return [value] if isinstance(value, str) else value
+
+
+def _check_reads_follow_writes(ops: list[dict[str, Any]]) -> None:
+    """A retry replays writes, but runs reads again. A get before a reset would then return 0, and lose the count."""
+    read = set()
+    for op in ops:
+        if "key" not in op:
+            read.add(op["name"])
+        elif op["name"] in read:
+            raise InvalidError(
+                f"the batch reads {op['name']!r} before it writes it, which a retry cannot repeat: "
+                "use the field old of the write's result"
+            )

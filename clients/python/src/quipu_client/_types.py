@@ -1,0 +1,207 @@
+"""The arguments and results of calls."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import KW_ONLY, dataclass
+from datetime import date, datetime, timedelta
+from decimal import Decimal
+from typing import Literal
+
+from ._values import Amount
+
+Step = Literal["minute", "hour", "day", "week", "month", "year", "total"]
+
+
+@dataclass(frozen=True)
+class Op:
+    """One operation of a batch. Create it with a static method, which is like the client's method of that name."""
+
+    kind: Literal["add", "get", "set", "reset", "delete", "addItem", "removeItem", "hasItem", "count"]
+    name: str
+    _: KW_ONLY
+    amount: Amount = 0
+    item: str | None = None
+    lower: Amount | None = None
+    upper: Amount | None = None
+    ttl: timedelta | None = None
+    id: str | None = None
+
+    @staticmethod
+    def add(
+        name: str,
+        delta: Amount = 1,
+        *,
+        lower: Amount | None = None,
+        upper: Amount | None = None,
+        ttl: timedelta | None = None,
+        id: str | None = None,
+    ) -> Op:
+        return Op("add", name, amount=delta, lower=lower, upper=upper, ttl=ttl, id=id)
+
+    @staticmethod
+    def get(name: str) -> Op:
+        return Op("get", name)
+
+    @staticmethod
+    def set(name: str, value: Amount, *, ttl: timedelta | None = None, id: str | None = None) -> Op:
+        return Op("set", name, amount=value, ttl=ttl, id=id)
+
+    @staticmethod
+    def reset(name: str, *, id: str | None = None) -> Op:
+        return Op("reset", name, id=id)
+
+    @staticmethod
+    def delete(name: str, *, id: str | None = None) -> Op:
+        return Op("delete", name, id=id)
+
+    @staticmethod
+    def add_item(name: str, item: str, *, id: str | None = None) -> Op:
+        return Op("addItem", name, item=item, id=id)
+
+    @staticmethod
+    def remove_item(name: str, item: str, *, id: str | None = None) -> Op:
+        return Op("removeItem", name, item=item, id=id)
+
+    @staticmethod
+    def has_item(name: str, item: str) -> Op:
+        return Op("hasItem", name, item=item)
+
+    @staticmethod
+    def count(name: str) -> Op:
+        return Op("count", name)
+
+
+@dataclass(frozen=True)
+class Result:
+    """The result of an operation in a batch."""
+
+    value: Decimal
+    """The value, or the number of items, after the operation."""
+    old: Decimal
+    """The same before the operation."""
+    existed: bool
+    item_existed: bool
+    replayed: bool
+    """Whether the ID had already been applied, possibly by an earlier attempt of this call."""
+
+
+@dataclass(frozen=True)
+class Counter:
+    """A counter in a listing."""
+
+    name: str
+    value: Decimal
+
+
+@dataclass(frozen=True)
+class ItemSet:
+    """An item set in a listing."""
+
+    name: str
+    count: int
+
+
+@dataclass(frozen=True)
+class Event:
+    """Adds a value to a counter, or an item to a set, and to its history. An event with neither adds 1."""
+
+    name: str
+    value: Amount | None = None
+    _: KW_ONLY
+    item: str | None = None
+    subject: str | None = None
+    """The customer or user who caused the event."""
+    labels: Mapping[str, str] | None = None
+    time: datetime | None = None
+    """When the event occurred. The default is the time at which the server receives it."""
+    id: str | None = None
+    """Identifies the event among those of the same name. By default, each call generates a new ID."""
+
+
+@dataclass(frozen=True)
+class EventResult:
+    """An event that is counted. A duplicate was counted before, possibly by an earlier attempt of this call."""
+
+    duplicate: bool
+
+
+@dataclass(frozen=True)
+class UsageRow:
+    """The sum, or the number of distinct items, of one period, subject and combination of labels."""
+
+    start: datetime
+    end: datetime
+    subject: str | None
+    labels: Mapping[str, str]
+    value: Decimal
+
+
+@dataclass(frozen=True)
+class Usage:
+    """A usage report. If it is closed, no event can change it."""
+
+    start: datetime
+    end: datetime
+    time_zone: str
+    closed: bool
+    rows: list[UsageRow]
+
+
+@dataclass(frozen=True)
+class Quota:
+    """A limit per period. The name and the step identify it, and each call may pass another limit."""
+
+    name: str
+    step: Step
+    limit: Amount
+    _: KW_ONLY
+    start_date: date | None = None
+    """A date on which a week, month or year starts."""
+    amount: Amount | None = None
+    """Replaces the amount of a consume or a reservation for this quota."""
+
+
+@dataclass(frozen=True)
+class QuotaStatus:
+    """One period of a quota. With the step "total", it has no times."""
+
+    name: str
+    step: Step
+    limit: Decimal
+    used: Decimal
+    reserved: Decimal
+    remaining: Decimal
+    period: datetime | None
+    reset_at: datetime | None
+
+
+@dataclass(frozen=True)
+class Consumption:
+    """The quotas after a consume, in the order of the call."""
+
+    quotas: list[QuotaStatus]
+    replayed: bool
+
+
+@dataclass(frozen=True)
+class Reservation:
+    """An estimate that quotas hold until the real amount is known. The amounts are those of the first quota."""
+
+    id: str
+    state: Literal["open", "expired", "settled", "canceled"]
+    amount: Decimal
+    settled: Decimal
+    expires_at: datetime
+    settle_by: datetime
+    quotas: list[QuotaStatus]
+    replayed: bool
+
+
+@dataclass(frozen=True)
+class OpenReservation:
+    """A reservation in a listing."""
+
+    id: str
+    amount: Decimal
+    expires_at: datetime

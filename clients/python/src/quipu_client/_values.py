@@ -1,0 +1,122 @@
+"""Conversions of single values to and from the HTTP API."""
+
+import decimal
+import json
+import re
+import secrets
+import time
+import uuid
+from datetime import date, datetime, timedelta, timezone
+from decimal import Decimal
+from typing import Any, TypeAlias, TypeVar
+from urllib.parse import quote
+
+from ._errors import InvalidError
+
+Amount: TypeAlias = int | Decimal | str
+"""An exact number with at most 18 decimal places."""
+
+T = TypeVar("T")
+
+# A value has up to 19 digits before the point and 18 after it. The application's context may have fewer.
+_EXACT = decimal.Context(prec=19 + 18, traps=[decimal.Inexact, decimal.InvalidOperation])
+_SMALLEST = Decimal("1e-18")
+
+
+def new_id() -> str:
+    """Returns a new UUIDv7 (RFC 9562). It keeps no state, so forked processes get different IDs."""
+    milliseconds = time.time_ns() // 1_000_000
+    version, variant = 7, 0b10
+    high = milliseconds << 16 | version << 12 | secrets.randbits(12)
+    low = variant << 62 | secrets.randbits(62)
+    return str(uuid.UUID(int=high << 64 | low))
+
+
+def id_or_new(id: str | None) -> str:
+    return new_id() if id is None else check_text("id", id)
+
+
+def check_text(field: str, value: str) -> str:
+    if not isinstance(value, str) or not value:
+        raise InvalidError(f"{field} is {value!r}: must be a string that is not empty")
+    encode_text(field, value)
+    return value
+
+
+def encode_text(field: str, value: str) -> bytes:
+    try:
+        return value.encode()
+    except UnicodeEncodeError as error:
+        context = value[max(error.start - 30, 0) : error.end]
+        raise InvalidError(f"{field} has a surrogate at {context!r}: must be valid Unicode") from None
+
+
+def encode_segment(field: str, value: str) -> str:
+    # Without the escaped dots, httpx would remove the names "." and ".." from the path.
+    return quote(check_text(field, value), safe="").replace(".", "%2E")
+
+
+def encode_amount(field: str, value: Amount) -> str:
+    if isinstance(value, bool) or not isinstance(value, Amount):
+        raise InvalidError(f"{field} is {value!r}: must be an int, a Decimal or a string such as '0.1'")
+    try:
+        number = Decimal(value).quantize(_SMALLEST, context=_EXACT)
+        if number.is_finite():
+            return format(number.normalize(_EXACT), "f")
+    except decimal.DecimalException:
+        pass
+    raise InvalidError(f"{field} is {value}: must be a number with at most 19 whole digits and 18 decimal places")
+
+
+def encode_optional_amount(field: str, value: Amount | None) -> str | None:
+    return None if value is None else encode_amount(field, value)
+
+
+def encode_duration(field: str, value: timedelta | None) -> int | None:
+    """Returns milliseconds, rounded up."""
+    if value is None:
+        return None
+    if not isinstance(value, timedelta) or value <= timedelta(0):
+        raise InvalidError(f"{field} is {value!r}: must be a positive timedelta")
+    return -(-value // timedelta(milliseconds=1))
+
+
+def encode_time(field: str, value: date | None) -> str | None:
+    if value is None:
+        return None
+    if not isinstance(value, date):
+        raise InvalidError(f"{field} is {value!r}: must be a date or a datetime")
+    if isinstance(value, datetime):
+        if value.utcoffset() is None:
+            raise InvalidError(f"{field} is {value}: must have a time zone")
+        value = value.astimezone(timezone.utc)  # RFC 3339 cannot express every offset
+    return value.isoformat()
+
+
+def encode_json(value: object) -> bytes:
+    try:
+        text = json.dumps(value, ensure_ascii=False, separators=(",", ":"))
+    except TypeError as error:
+        raise InvalidError(f"the request cannot be encoded: {error}") from None
+    return encode_text("the request", text)
+
+
+def without_none(**fields: object) -> dict[str, Any]:
+    return {name: value for name, value in fields.items() if value is not None}
+
+
+def expect(kind: type[T], value: object) -> T:
+    """Checks the type of a value in a response."""
+    if not isinstance(value, kind):
+        raise TypeError(f"got {type(value).__name__}, want {kind.__name__}")
+    return value
+
+
+def decode_amount(value: object) -> Decimal:
+    return _EXACT.create_decimal(expect(str, value))
+
+
+def decode_time(value: str) -> datetime:
+    # Python 3.10 accepts neither "Z" nor a fraction of any length.
+    value = re.sub(r"(?<=\.)\d+", lambda fraction: fraction[0].ljust(6, "0")[:6], value)
+    return datetime.fromisoformat(value.replace("Z", "+00:00"))

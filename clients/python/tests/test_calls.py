@@ -1,0 +1,168 @@
+"""The calls against a healthy node."""
+
+import decimal
+import pickle
+import time
+import uuid
+from collections.abc import Callable
+from datetime import date, datetime, timedelta, timezone
+from decimal import Decimal
+from typing import Any
+
+import pytest
+from harness import Proxy
+
+from quipu_client import (
+    AsyncClient,
+    Client,
+    Counter,
+    Event,
+    EventRejectedError,
+    InvalidError,
+    ItemSet,
+    NotAppliedError,
+    Op,
+    PartlyAppliedError,
+    Quota,
+    QuotaExceededError,
+    new_id,
+)
+
+
+def test_clients_have_the_same_methods() -> None:
+    different = set(dir(Client)) ^ set(dir(AsyncClient))
+    assert {name for name in different if not name.startswith("_")} == {"close", "aclose"}
+
+
+def test_new_id(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(time, "time_ns", lambda: 0x0123456789AB * 1_000_000)
+    assert new_id().startswith("01234567-89ab-")
+    assert uuid.UUID(new_id()).version == 7
+    assert new_id() != new_id()
+
+
+def test_counters(client: Client, proxy: Proxy) -> None:
+    assert client.get("c") == 0
+    assert client.add("c", 5, id="order-1") == 5
+    assert client.add("c", 5, id="order-1") == 5
+    assert client.set("c", "1.5", ttl=timedelta(hours=1, microseconds=1)) == 5
+    assert proxy.requests[-1][0]["ttlMs"] == 3_600_001
+    with pytest.raises(NotAppliedError) as caught:
+        client.add("c", -2, lower=0)
+    assert caught.value.code == "out-of-bounds"
+    assert client.with_tenant(new_id()).get("c") == 0
+    assert client.reset("c") == Decimal("1.5")
+    assert client.delete("c")
+    assert not client.delete("c")
+
+
+def test_items(client: Client) -> None:
+    items = [f"{i:03}" for i in range(250)]  # several pages
+    assert client.add_items("s", items * 2, id="import") == 250
+    assert list(client.items("s")) == items
+    assert client.remove_items("s", ["000", "absent"]) == 1
+    assert client.add_items("s", reversed(items), id="import") == 250  # a replay
+    assert not client.has_item("s", "000")
+    assert client.has_item("s", "001")
+    with pytest.raises(NotAppliedError):
+        client.add_items("s", [*items, "more"], id="import")
+    assert client.add_items("s", []) == 0
+    assert client.count("s") == 249
+    assert list(client.sets()) == [ItemSet("s", 249)]
+
+
+def test_exact_numbers(client: Client) -> None:
+    with decimal.localcontext(decimal.Context(prec=3, traps=[])):
+        for text in ["9223372036854775807.999999999999999999", "-1e-18", "1E+3", "-0", "1." + "0" * 200]:
+            assert client.add(text, Decimal(text)) == Decimal(text)
+
+
+def test_inexact_numbers_are_refused(client: Client, proxy: Proxy) -> None:
+    amounts: list[Any] = [0.1, True, None, "", "x", "1e-19", "NaN", "sNaN", "inf", "1e999999", 10**19, Decimal(1) / 3]
+    for amount in amounts:
+        with pytest.raises(InvalidError, match="delta is"):
+            client.add("c", amount)
+    assert not proxy.requests
+
+
+def test_bad_arguments_change_nothing(client: Client) -> None:
+    calls: list[tuple[str, Callable[[], object]]] = [
+        ("id", lambda: client.add("c", id="")),
+        ("id", lambda: client.send_events([Event("c", id="")])),
+        ("tenant", lambda: client.with_tenant("")),
+        ("ttl", lambda: client.add("c", ttl=timedelta(0))),
+        ("512", lambda: client.add("c" * 513)),
+        ("surrogate", lambda: client.add("\ud83d\ude00")),
+        ("surrogate", lambda: client.send_events([Event("c", labels={"a": "\udc00"})])),
+        ("surrogate", lambda: list(client.counters("\udc00"))),
+        ("item", lambda: client.send_events([Event("c", item="")])),
+        ("time zone", lambda: client.send_events([Event("c", time=datetime.fromisoformat("2027-01-01"))])),
+        ("collection", lambda: client.add_items("s", "alice")),
+        ("no values", lambda: client.usage("c", labels={"plan": []})),
+        ("before it writes", lambda: client.batch([Op.get("c"), Op.set("c", 0)], atomic=True)),
+    ]
+    for message, call in calls:
+        with pytest.raises(InvalidError, match=message):
+            call()
+    assert [*client.counters(), *client.sets()] == []
+
+
+def test_odd_names(client: Client) -> None:
+    for name in ["a/b", ".", "..", "%2F", ' a+b&c?d#"\\', "é😀"]:
+        tenant = client.with_tenant(name)
+        tenant.set(name, 1)
+        assert list(tenant.counters(name)) == [Counter(name, Decimal(1))]
+        client.add_items(name, [name])
+        assert list(client.items(name)) == [name]
+        quota = Quota(name, "total", 5)
+        client.settle(client.reserve([quota], id=name).id, 2)
+        assert client.check_quota(quota).used == 2
+
+
+def test_batches(client: Client) -> None:
+    assert client.batch([]) == []
+    assert [result.value for result in client.batch([Op.add("a")] * 2 + [Op.get("a")])] == [1, 2, 2]
+    ops = [Op.add("a"), Op.add("b", upper=0)]
+    with pytest.raises(NotAppliedError) as refused:
+        client.batch(ops, atomic=True)
+    assert refused.value.code == "out-of-bounds"
+    with pytest.raises(PartlyAppliedError) as partly:
+        client.batch(ops)
+    assert [part.outcome for part in partly.value.parts] == ["applied", "not_applied"]
+    assert partly.value.parts[0].result.value == 3
+
+
+def test_events_and_usage(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("quipu_client._client._USAGE_PAGE_ROWS", 2)
+    now = datetime.now(timezone(timedelta(seconds=1)))
+    events = [Event("e", i, subject=f"s{i}", labels={"plan": f"p{i % 2}"}, time=now, id=str(i)) for i in range(1, 6)]
+    client.send_events(events[:1])
+    assert [result.duplicate for result in client.send_events(events)] == [True, False, False, False, False]
+    with pytest.raises(EventRejectedError) as rejected:
+        client.send_events([Event("e", 7, id="1")])
+    assert rejected.value.code == "conflict"
+    with pytest.raises(PartlyAppliedError):
+        client.send_events([Event("other"), Event("e", 7, id="1")])
+
+    assert [row.value for row in client.usage("e", by="subject").rows] == [1, 2, 3, 4, 5]
+    assert [row.subject for row in client.usage("e", by="subject", top=1).rows] == ["s5"]
+    [row] = client.usage("e", labels={"plan": "p0"}, by=["plan"], start=now.date() - timedelta(days=1)).rows
+    assert (row.labels, row.value) == ({"plan": "p0"}, Decimal(6))
+    assert row.start <= now < row.end
+    assert client.usage("absent").rows == []
+
+
+def test_quotas(client: Client) -> None:
+    quotas = [Quota("tokens", "total", 10), Quota("calls", "total", 10, amount=1)]
+    assert [status.used for status in client.consume(quotas, 4).quotas] == [4, 1]
+    reservation = client.reserve(quotas, 6, ttl=timedelta(hours=1))
+    assert [found.id for found in client.reservations()] == [reservation.id]
+    with pytest.raises(QuotaExceededError) as caught:
+        client.consume(quotas, id="denied")
+    denial = pickle.loads(pickle.dumps(caught.value))  # as a process pool does
+    assert (denial.id, denial.quota.name, denial.quota.reserved) == ("denied", "tokens", 6)
+    settled = client.settle(reservation.id, 5, amounts={("calls", "total"): 1})
+    assert [status.used for status in settled.quotas] == [9, 2]
+    assert [status.name for status in client.quotas(min_share="0.5")] == ["tokens"]
+    monthly = client.check_quota(Quota("new", "month", 1, start_date=date(2026, 1, 17)))
+    assert monthly.reset_at and monthly.reset_at.day == 17
