@@ -3,22 +3,24 @@
 import os
 import sys
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
 
 import limits
-import redis
 from django.conf import settings
 from django.core.cache import cache
 from limits.strategies import FixedWindowRateLimiter, SlidingWindowCounterRateLimiter
 
-sys.path.append(os.environ["RECIPES"])
-from once import eval_once, once
+sys.path.append(str(Path(__file__).parents[4] / "clients/python/src"))
+from quipu_client.redis import Redis
 
+Redis.retry_timeout = 60  # a failover can be slow on a busy machine
 settings.configure(CACHES={"default": {
     "BACKEND": "django_redis.cache.RedisCache",
     "LOCATION": os.environ["FAULTY_REDIS_URL"],
-    "OPTIONS": {"REDIS_CLIENT_CLASS": "once.DjangoClient"},
+    "OPTIONS": {"REDIS_CLIENT_CLASS": "quipu_client.redis.DjangoRedis"},
 }})
-client = redis.Redis.from_url(os.environ["FAULTY_REDIS_URL"])
+client = Redis.from_url(os.environ["FAULTY_REDIS_URL"])
+script = client.register_script("return redis.call('INCRBY', KEYS[1], ARGV[1])")
 storage = limits.storage.storage_from_string(os.environ["REDIS_URL"])
 limit = limits.RateLimitItemPerDay(int(os.environ["LIMIT"]))
 
@@ -26,8 +28,8 @@ limit = limits.RateLimitItemPerDay(int(os.environ["LIMIT"]))
 ROUTES = {
     "limits-fixed": lambda key: FixedWindowRateLimiter(storage).hit(limit, key),
     "limits-sliding": lambda key: SlidingWindowCounterRateLimiter(storage).hit(limit, key),
-    "redis-py-command": lambda key: once(client, "INCR", key),
-    "redis-py-script": lambda key: eval_once(client, "return redis.call('INCRBY', KEYS[1], ARGV[1])", [key], [1]),
+    "redis-py-command": lambda key: client.incr(key),
+    "redis-py-script": lambda key: script([key], [1]),
     "django-redis": lambda key: cache.incr(key, ignore_key_check=True),
 }
 
