@@ -3,16 +3,18 @@
 package e2e
 
 import (
-	"net"
+	"net/http"
+	"net/http/httptest"
+	"net/http/httputil"
+	"net/url"
 	"os"
 	"os/exec"
 	"regexp"
 	"strconv"
 	"strings"
-	"sync"
+	"sync/atomic"
 	"testing"
 
-	"github.com/quipudb/quipu/internal/network/faultproxy"
 	"github.com/quipudb/quipu/internal/network/freeport"
 	"github.com/quipudb/quipu/internal/testutil/repo"
 )
@@ -97,6 +99,7 @@ func readTour(t *testing.T, file string) []tourStep {
 }
 
 func TestLLMGuide(t *testing.T) {
+	t.Setenv("PYTHONPATH", pythonLibraryPath(t))
 	testGuide(t, "docs/guides/llm.md", "raft", `\d{4}-\d\d-\d\d`)
 }
 
@@ -104,22 +107,18 @@ func TestLLMGuide(t *testing.T) {
 func TestLLMExampleRetries(t *testing.T) {
 	s := newServer(t)
 	s.start()
-	var mu sync.Mutex
-	lost := make(map[string]bool) // by the client's address; the example opens a connection for each attempt
-	proxy, err := faultproxy.Listen(s.httpAddr, func(client net.Addr, d faultproxy.Direction) bool {
-		mu.Lock()
-		defer mu.Unlock()
-		if _, ok := lost[client.String()]; !ok {
-			lost[client.String()] = len(lost)%2 == 0
+	node := httputil.NewSingleHostReverseProxy(&url.URL{Scheme: "http", Host: s.httpAddr})
+	var requests atomic.Int32
+	proxy := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if requests.Add(1)%2 == 1 {
+			node.ServeHTTP(httptest.NewRecorder(), r)
+			panic(http.ErrAbortHandler)
 		}
-		return d == faultproxy.ToClient && lost[client.String()]
-	})
-	if err != nil {
-		t.Fatal(err)
-	}
+		node.ServeHTTP(w, r)
+	}))
 	defer proxy.Close()
 	cmd := exec.Command("python3", repo.Path(t, "examples/llm/meter.py"), "chat", "1", "ann", "a b c")
-	cmd.Env = append(os.Environ(), "QUIPU_SERVER="+proxy.Addr())
+	cmd.Env = append(os.Environ(), "QUIPU_SERVER="+proxy.URL, "PYTHONPATH="+pythonLibraryPath(t))
 	if output, err := cmd.CombinedOutput(); err != nil || string(output) != "c b a\n" {
 		t.Fatalf("got %q, %v", output, err)
 	}
@@ -152,13 +151,13 @@ def call_model(prompt):
 meter.call_model = call_model
 meter.MONTHLY_LIMIT = meter.DAILY_LIMIT = 110  # room for two calls
 meter.chat("request-1", "ann", "a b c")
-print(calls, meter.request("GET", "/counters?prefix=output_tokens")["counters"][0]["value"])
+print(calls, next(meter.quipu.counters("output_tokens")).value)
 `
 	s := newServer(t)
 	s.start()
 	cmd := exec.Command("python3", "-B", "-c", script)
 	cmd.Dir = repo.Path(t, "examples/llm")
-	cmd.Env = append(os.Environ(), "QUIPU_SERVER="+s.httpAddr)
+	cmd.Env = append(os.Environ(), "QUIPU_SERVER="+s.httpAddr, "PYTHONPATH="+pythonLibraryPath(t))
 	const want = "quota-exceeded\n2 100\n"
 	if output, err := cmd.CombinedOutput(); err != nil || string(output) != want {
 		t.Fatalf("got %q, %v; want %q", output, err, want)
