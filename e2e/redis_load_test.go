@@ -22,7 +22,6 @@ import (
 
 	"github.com/quipudb/quipu/examples/once"
 	"github.com/quipudb/quipu/internal/testutil/redistest"
-	"github.com/quipudb/quipu/internal/testutil/repo"
 )
 
 // TestPackagesOnCluster runs the packages through HAProxy on three nodes. It first checks their API, and then runs all
@@ -221,7 +220,7 @@ func startPackageServices(t *testing.T, addr string) (endpoints []*endpoint) {
 		addr := freeAddr(t)
 		_, port, _ := net.SplitHostPort(addr)
 		startListener(t, program(t, file, "PORT="+port, "REDIS_URL="+url, "FAULTY_REDIS_URL="+faultyURL,
-			fmt.Sprint("LIMIT=", requestLimit), "RECIPES="+repo.Path(t, "examples/once")), addr)
+			fmt.Sprint("LIMIT=", requestLimit)), addr)
 		return "http://" + addr
 	}
 	add(start(pythonProgram, "service.py"), "limits-fixed limits-sliding", "redis-py-command redis-py-script django-redis")

@@ -97,12 +97,14 @@ export class Client {
 
   /**
    * Runs up to 10,000 operations, and returns a result for each. If their order matters, make the batch atomic.
-   * Otherwise, an operation that is retried can be applied after later ones.
+   * Otherwise, an operation that is retried can be applied after later ones. A batch must not read a name before it
+   * writes it: use the field `old` of the write's result.
    *
    * @throws {BatchError} if any operation fails.
    */
   async batch(operations: readonly Operation[], options: BatchOptions = {}): Promise<wire.Result[]> {
     const { atomic = false, ...call } = options;
+    checkReadsFollowWrites(operations);
     const entries = operations.map((operation) => this.#encodeOperation(operation));
     return this.#sendAll(batchRoute(this.tenant, atomic), entries, call);
   }
@@ -273,5 +275,16 @@ export class Client {
     const outcomes = entries.map((entry) => entry.outcome(options.signal));
     if (!outcomes.every((each) => each.outcome === 'applied')) throw new BatchError(outcomes);
     return outcomes.map(({ result }) => result);
+  }
+}
+
+/** A retry replays writes, but runs reads again. A get before a reset would then return 0, and lose the count. */
+function checkReadsFollowWrites(operations: readonly Operation[]): void {
+  const read = new Set<string>();
+  for (const { op, name } of operations) {
+    if (READS.has(op)) read.add(name);
+    else if (read.has(name)) {
+      throw invalid('the batch', `reads '${name}' before it writes it: use the field old of the write's result`);
+    }
   }
 }

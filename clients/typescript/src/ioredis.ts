@@ -93,12 +93,16 @@ class Interceptor {
     return command.promise;
   }
 
-  /** Returns an error if the command sets state of the connection, which a resent write could lack. */
+  /** Returns an error if the command would behave differently when it is resent on a new connection. */
   #refusal(name: string, command: Command, stream: Stream): Error | undefined {
     const refuse = (remedy: string) => invalid(name.toUpperCase(), `would not survive a reconnection: ${remedy}`);
     if (name === 'watch') return refuse('use a script');
     if (name === 'multi' && !stream) return refuse('chain the commands, as in redis.multi().incr(key).exec()');
     if (name === 'select' && command.args[0] !== String(this.#redis.options.db)) return refuse('set the option db');
+    if (stream && WRITES.has(name) && this.#transaction?.includes(undefined)) {
+      // A resent transaction replays its writes, but reads again. GET and DEL would then return no value.
+      return refuse('put the reads of a transaction after its writes, or use GETDEL or a script');
+    }
     return stream && this.#refusedPipelines.get(stream);
   }
 

@@ -1,5 +1,6 @@
 // Lets concurrent calls share requests. An attempt joins the queue of its address, tenant and route. It is sent at once
-// unless that queue already has MAX_IN_FLIGHT requests. When one of those ends, the waiting attempts leave together.
+// unless that queue already has MAX_IN_FLIGHT requests. The waiting attempts leave together when a request ends, when
+// they fill a request, or after MAX_WAIT_MS.
 //
 // This layer knows nothing about retries or deadlines. Each call handles those for itself, in retry.ts.
 import { Failure, type Route } from './routes.js';
@@ -9,6 +10,8 @@ const MAX_IN_FLIGHT = 2;
 const MAX_ENTRIES = 100; // the limit of a quota batch
 // A proxy retries only requests that fit in its buffer. The JSON around the entries takes up to 16 bytes.
 const MAX_BYTES = 32 * 1024 - 16;
+// Requests to a hung node must not hold up the calls that a proxy would send to another node.
+const MAX_WAIT_MS = 100;
 
 /** One call's part of a request. */
 export class Attempt<T> {
@@ -30,6 +33,7 @@ export class Attempt<T> {
 interface Queue<T> {
   waiting: Set<Attempt<T>>;
   inFlight: number;
+  timer?: NodeJS.Timeout | undefined;
 }
 
 export class Dispatcher {
@@ -43,26 +47,38 @@ export class Dispatcher {
 
   start<T>(address: string, route: Route<T>, entries: string[], alone: boolean): Attempt<T> {
     const attempt = new Attempt<T>(entries);
-    if (alone || !route.shareKey || !fits(entries.length, attempt.bytes)) {
+    if (alone || !route.shareKey || !fits([attempt])) {
       void this.#send(address, route, [attempt]);
     } else {
-      void this.#enqueue(address, route, attempt);
+      this.#enqueue(address, route, attempt);
     }
     return attempt;
   }
 
-  async #enqueue<T>(address: string, route: Route<T>, attempt: Attempt<T>): Promise<void> {
+  #enqueue<T>(address: string, route: Route<T>, attempt: Attempt<T>): void {
     const key = `${address} ${route.shareKey}`;
     const queue = (this.#queues.get(key) ?? { waiting: new Set(), inFlight: 0 }) as Queue<T>; // the key determines T
     this.#queues.set(key, queue);
+
+    const flush = () => {
+      clearTimeout(queue.timer);
+      queue.timer = undefined;
+      if (queue.waiting.size === 0) return;
+      const group = [...queue.waiting];
+      queue.waiting.clear();
+      queue.inFlight++;
+      void this.#send(address, route, group).then(() => {
+        queue.inFlight--;
+        flush();
+        if (queue.inFlight === 0) this.#queues.delete(key);
+      });
+    };
+
+    if (!fits([...queue.waiting, attempt])) flush();
     queue.waiting.add(attempt);
     attempt.leave = () => queue.waiting.delete(attempt);
-    if (queue.inFlight === MAX_IN_FLIGHT) return;
-
-    queue.inFlight++;
-    while (queue.waiting.size > 0) await this.#send(address, route, takeGroup(queue.waiting));
-    queue.inFlight--;
-    if (queue.inFlight === 0) this.#queues.delete(key);
+    if (queue.inFlight < MAX_IN_FLIGHT) flush();
+    else queue.timer ??= setTimeout(flush, MAX_WAIT_MS);
   }
 
   async #send<T>(address: string, route: Route<T>, group: Attempt<T>[]): Promise<void> {
@@ -85,21 +101,8 @@ export class Dispatcher {
   }
 }
 
-function fits(entries: number, bytes: number): boolean {
+function fits<T>(group: Attempt<T>[]): boolean {
+  const entries = group.reduce((sum, attempt) => sum + attempt.entries.length, 0);
+  const bytes = group.reduce((sum, attempt) => sum + attempt.bytes, 0);
   return entries <= MAX_ENTRIES && bytes <= MAX_BYTES;
-}
-
-/** Removes and returns the oldest attempts that fit in one request. */
-function takeGroup<T>(waiting: Set<Attempt<T>>): Attempt<T>[] {
-  const group = [];
-  let entries = 0;
-  let bytes = 0;
-  for (const attempt of waiting) {
-    entries += attempt.entries.length;
-    bytes += attempt.bytes;
-    if (!fits(entries, bytes)) break;
-    group.push(attempt);
-    waiting.delete(attempt);
-  }
-  return group;
 }

@@ -145,7 +145,7 @@ for (const [name, write] of Object.entries(writes)) {
   test(`concurrent calls share requests: ${name}`, async () => {
     const { quipu, sizes } = connect();
     const calls = times(152, () => write(quipu.withTenant(quipu.tenant)));
-    assert.deepEqual(sizes(), [1, 1]);
+    assert.deepEqual(sizes(), [1, 1, 100]);
     await Promise.all(calls);
     assert.deepEqual(sizes(), [1, 1, 100, 50]);
     assert.equal(await total(quipu), 152);
@@ -174,6 +174,23 @@ test('other tenants, atomic batches, large batches and reads do not wait', async
   ];
   assert.deepEqual(sizes(), [1, 1, 1, 1, 1, 1, 101, 1]);
   await Promise.all(calls);
+});
+
+test('hung requests do not hold up other calls', async () => {
+  const { quipu } = connect(hang, hang);
+  const controller = new AbortController();
+  const hung = times(2, () => failure(UnknownOutcomeError, quipu.add('other', 1, { signal: controller.signal })));
+  assert.equal(await quipu.add('n', 1, { timeoutMs: 25_000 }), '1');
+  controller.abort();
+  await Promise.all(hung);
+});
+
+test('a batch must not read a name before it writes it', async () => {
+  const { quipu, requests } = connect();
+  const get = { op: 'get', name: 'n' } as const;
+  await assert.rejects(quipu.batch([get, { op: 'reset', name: 'n' }], { atomic: true }), /before it writes it/);
+  assert.equal(requests.length, 0);
+  assert.equal((await quipu.batch([{ op: 'add', name: 'n' }, get]))[1]?.value, '1');
 });
 
 test('a malformed call does not affect the others in its request', async () => {

@@ -63,7 +63,7 @@ const addTwo: Record<string, (redis: Redis) => Promise<unknown>> = {
     return (redis as Redis & { addTwo(key: string): Promise<number> }).addTwo('n');
   },
   pipeline: async (redis) => (await redis.pipeline().incr('n').get('n').incr('n').exec())?.[2]?.[1],
-  transaction: async (redis) => (await redis.multi().incr('n').get('n').incr('n').exec())?.[2]?.[1],
+  transaction: async (redis) => (await redis.multi().incr('n').incr('n').get('n').exec())?.[1]?.[1],
   duplicate: (redis) => {
     const duplicate = redis.duplicate({ enableAutoPipelining: true });
     return duplicate.incrby('n', 2).finally(() => duplicate.disconnect());
@@ -112,7 +112,7 @@ test('a pipeline reports the outcome of each write, and does not reorder them', 
 
 test('an interrupted transaction is unknown, and no part of it is resent', async (t) => {
   const { redis, sent } = await connect(t, [(client) => client.end('+OK\r\n+QUEUED\r\n')]);
-  const error = await failure(BatchError, redis.multi().incr('a').get('a').incr('b').exec());
+  const error = await failure(BatchError, redis.multi().incr('a').incr('b').get('a').exec());
   assert.equal(error.outcome, 'unknown');
   assert.equal(error.results.filter(({ id }) => sent.join().includes(`\n${id}\r`)).length, 2);
   assert.equal(await redis.get('b'), null);
@@ -122,15 +122,15 @@ test('a refusal in a resent transaction is unknown', async (t) => {
   const { redis } = await connect(t, [loseRequest]);
   await redis.hset('h', { field: 1 });
   for (const name of ['UnknownOutcomeError', 'ReplyError']) {
-    const results = await redis.multi().hget('h', 'field').incr('h').exec();
-    assert.deepEqual(results?.[0], [null, '1']);
-    assert.equal(results?.[1]?.[0]?.name, name);
+    const results = await redis.multi().incr('h').hget('h', 'field').exec();
+    assert.deepEqual(results?.[1], [null, '1']);
+    assert.equal(results?.[0]?.[0]?.name, name);
   }
 });
 
 test('a transaction that lists and writes is refused', async (t) => {
   const { redis } = await connect(t, []);
-  await assert.rejects(redis.multi().hgetall('h').incr('n').exec(), /EXECABORT.*lists a set or a hash/);
+  await assert.rejects(redis.multi().incr('n').hgetall('h').exec(), /EXECABORT.*lists a set or a hash/);
 });
 
 test('commands whose state a reconnection would lose are refused', async (t) => {
@@ -141,6 +141,13 @@ test('commands whose state a reconnection would lose are refused', async (t) => 
   const results = await redis.pipeline().select(2).incr('n').exec();
   assert.equal(results?.filter(([error]) => /option db/.test(String(error))).length, 2);
   assert.equal(await redis.get('n'), null);
+});
+
+test('a transaction must not read before it writes', async (t) => {
+  const { redis } = await connect(t, []);
+  await redis.set('n', 5);
+  await assert.rejects(redis.multi().get('n').del('n').exec(), /after its writes/);
+  assert.equal(await redis.get('n'), '5');
 });
 
 test('every write command of the server gets an ID', async (t) => {
