@@ -17,7 +17,6 @@ import (
 	"time"
 
 	lbconfig "github.com/quipudb/quipu/internal/balancer"
-	"github.com/quipudb/quipu/internal/network/backlog"
 	"github.com/quipudb/quipu/internal/testutil/poll"
 )
 
@@ -59,7 +58,8 @@ func TestRESPCloseThroughHAProxy(t *testing.T) {
 			if got, err := io.ReadAll(abandoned); len(got) > 0 || errors.Is(err, os.ErrDeadlineExceeded) {
 				t.Fatalf("got %q, %v; want HAProxy to close the connection", got, err)
 			}
-			time.Sleep(backlog.AbandonedWait + 100*time.Millisecond) // the kernel has its own clock
+			// HAProxy may close the side of the node after that of the client.
+			time.Sleep(time.Second)
 			s.signal(syscall.SIGCONT)
 			patient.checkReplies("")
 			poll.Until(t, "the node to finish both connections", func() bool {

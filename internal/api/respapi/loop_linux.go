@@ -13,7 +13,6 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/quipudb/quipu/internal/limit/budget"
-	"github.com/quipudb/quipu/internal/network/backlog"
 	"github.com/quipudb/quipu/internal/pool"
 	"github.com/quipudb/quipu/internal/reuse"
 	"github.com/quipudb/quipu/internal/store"
@@ -370,15 +369,15 @@ func (l *eventLoop) handleEvent(ev *unix.EpollEvent) {
 		c.discardInput()
 		return
 	}
-	if ev.Events&unix.EPOLLERR != 0 && backlog.AbandonedFD(c.fd) {
-		c.close() // the client may have resent the unread commands
+	if ev.Events&unix.EPOLLERR != 0 {
+		c.close() // the peer has reset the connection, and may have resent the unread commands elsewhere
 		return
 	}
-	if ev.Events&(unix.EPOLLIN|unix.EPOLLRDHUP|unix.EPOLLHUP|unix.EPOLLERR) != 0 {
+	if ev.Events&(unix.EPOLLIN|unix.EPOLLRDHUP|unix.EPOLLHUP) != 0 {
 		c.readable = true
-		c.hangup = c.hangup || ev.Events&(unix.EPOLLRDHUP|unix.EPOLLHUP|unix.EPOLLERR) != 0
+		c.hangup = c.hangup || ev.Events&(unix.EPOLLRDHUP|unix.EPOLLHUP) != 0
 	}
-	if ev.Events&(unix.EPOLLOUT|unix.EPOLLHUP|unix.EPOLLERR) != 0 && !c.blockedSince.IsZero() {
+	if ev.Events&(unix.EPOLLOUT|unix.EPOLLHUP) != 0 && !c.blockedSince.IsZero() {
 		c.unblock()
 	}
 	c.step()

@@ -110,11 +110,12 @@ func (c *portableConn) fill() error {
 }
 
 // inputAbandoned reports whether the client has given up on the input that was just read. It asks the kernel
-// only after a long gap between reads, so that a busy connection needs no extra system call.
+// only after a pause between reads, so that a busy connection needs no extra system call.
 func (c *portableConn) inputAbandoned() bool {
+	const minPause = 100 * time.Millisecond
 	previous := c.lastInput
 	c.lastInput = time.Now()
-	return c.lastInput.Sub(previous) >= backlog.AbandonedWait && backlog.Abandoned(c.nc)
+	return c.lastInput.Sub(previous) >= minPause && backlog.WasReset(c.nc)
 }
 
 // scheduleTrim sets or clears the read deadline, without undoing stopReading.

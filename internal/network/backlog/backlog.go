@@ -2,8 +2,6 @@
 //
 // That queue holds thousands of connections, first in, first out. If a slow server lets it fill, each client gives up
 // before its turn, and its retry joins the end of the queue. The server then works only for clients that have left.
-//
-// Requests also wait in the kernel on accepted connections. Abandoned tells whether their client has left.
 package backlog
 
 import (
@@ -22,24 +20,11 @@ const (
 	calmPeriod  = 500 * time.Millisecond
 	shortLength = 8
 	fullLength  = math.MaxUint16 // the kernel lowers this to its maximum, which is what package net uses
+
+	// abandonedWait is the wait after which a closed connection counts as abandoned. Before that, its client may just have
+	// closed the sending side, as nc does.
+	abandonedWait = 900 * time.Millisecond
 )
-
-// AbandonedWait is the wait after which a closed connection counts as abandoned. Before that, its client may just have
-// closed the sending side, as nc does.
-const AbandonedWait = 900 * time.Millisecond
-
-// Abandoned reports whether the peer has reset c, and its last input arrived at least AbandonedWait ago. That happens
-// when a load balancer gives up on a paused node. The client may have resent the input to another node by now.
-//
-// A reset alone is not enough, because a client that ignores its replies also causes one when it closes the connection.
-// Abandoned costs a system call on Linux, and is always false on other systems.
-func Abandoned(c net.Conn) (abandoned bool) {
-	control(c, func(fd int) { abandoned = AbandonedFD(fd) })
-	return abandoned
-}
-
-// AbandonedFD is like Abandoned, for a socket's file descriptor.
-func AbandonedFD(fd int) bool { return isResetAndSilent(fd, AbandonedWait) }
 
 // Listener shortens the accept queue while connections wait in it for long, and discards those whose clients have given
 // up. Only Linux reports that wait. A Listener is safe for concurrent use.
@@ -61,7 +46,7 @@ func (l *Listener) Accept() (net.Conn, error) {
 		}
 		wait, closed := inspect(c)
 		l.recordWait(wait)
-		if !closed || wait < AbandonedWait {
+		if !closed || wait < abandonedWait {
 			return c, nil
 		}
 		c.Close()

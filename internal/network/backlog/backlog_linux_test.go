@@ -1,7 +1,6 @@
 package backlog
 
 import (
-	"io"
 	"net"
 	"testing"
 	"time"
@@ -25,7 +24,7 @@ func TestListener(t *testing.T) {
 	reset.SetLinger(0)
 	reset.Close()
 	patient := dial(t, l)
-	time.Sleep(AbandonedWait + 100*time.Millisecond) // the kernel has its own clock
+	time.Sleep(abandonedWait + 100*time.Millisecond) // the kernel has its own clock
 	if !acceptsNext(t, l, patient) {
 		t.Fatal("an abandoned connection was accepted")
 	}
@@ -78,40 +77,4 @@ func queueLength(t *testing.T, l *Listener) (length uint32) {
 		length = info.Sacked // the kernel reuses this field for listeners
 	})
 	return length
-}
-
-// TestResetAndSilent checks that neither a half-close nor a reset soon after the input makes a connection abandoned.
-func TestResetAndSilent(t *testing.T) {
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer l.Close()
-	client, err := net.DialTCP("tcp", nil, l.Addr().(*net.TCPAddr))
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer client.Close()
-	server, err := l.Accept()
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer server.Close()
-	abandonedAfter := func(d time.Duration) (abandoned bool) {
-		control(server, func(fd int) { abandoned = isResetAndSilent(fd, d) })
-		return abandoned
-	}
-
-	io.WriteString(client, "input")
-	client.CloseWrite()
-	io.ReadAll(server)
-	if abandonedAfter(0) {
-		t.Error("a half-closed connection counts as abandoned")
-	}
-	client.SetLinger(0)
-	client.Close()
-	poll.Until(t, "the reset to arrive", func() bool { return abandonedAfter(time.Millisecond) })
-	if abandonedAfter(time.Hour) {
-		t.Error("a connection with recent input counts as abandoned")
-	}
 }

@@ -18,11 +18,11 @@ func inspect(c net.Conn) (wait time.Duration, closed bool) {
 	return wait, closed
 }
 
-// isResetAndSilent reports whether a connection has been reset, and has received no data for at least d.
-func isResetAndSilent(fd int, d time.Duration) bool {
-	info, err := unix.GetsockoptTCPInfo(fd, unix.IPPROTO_TCP, unix.TCP_INFO)
-	if err != nil {
-		return false
-	}
-	return info.State == unix.BPF_TCP_CLOSE && time.Duration(info.Last_data_recv)*time.Millisecond >= d
+// WasReset reports whether the peer has reset c. Input that waits in the kernel can still be read after that.
+func WasReset(c net.Conn) (reset bool) {
+	control(c, func(fd int) {
+		info, err := unix.GetsockoptTCPInfo(fd, unix.IPPROTO_TCP, unix.TCP_INFO)
+		reset = err == nil && info.State == unix.BPF_TCP_CLOSE
+	})
+	return reset
 }

@@ -9,4 +9,5 @@ import (
 
 func inspect(net.Conn) (wait time.Duration, closed bool) { return 0, false }
 
-func isResetAndSilent(int, time.Duration) bool { return false }
+// WasReset always returns false on this system.
+func WasReset(net.Conn) bool { return false }
