@@ -108,11 +108,7 @@ func (l *eventLoad) sendBatch(c *client.Client, size int) {
 		names[i] = l.tenant.Random()
 		batch[i] = quipu.Event{ID: h.UUIDv4(), Name: "events", Labels: map[string]string{"k": strconv.Itoa(names[i])}}
 	}
-	for i, r := range h.Must(c.SendEvents(context.Background(), batch...)) {
-		if !r.Counted() {
-			h.Fatalf("event %s was not counted: %+v", batch[i].ID, r)
-		}
-	}
+	h.Must(c.SendEvents(context.Background(), batch...))
 	l.tenant.Record(names, size, 0)
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -125,7 +121,7 @@ func (l *eventLoad) resendSamples(n *h.Node) {
 	defer c.CloseIdle()
 	for batch := range slices.Chunk(l.samples, eventBatch) {
 		for i, r := range h.Must(c.SendEvents(context.Background(), batch...)) {
-			if r.Status != quipu.EventDuplicate {
+			if !r.Duplicate {
 				h.Fatalf("resent event %s: got %+v, want a duplicate", batch[i].ID, r)
 			}
 		}

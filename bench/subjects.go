@@ -52,11 +52,7 @@ func sendBatches(c *client.Client, goroutines int, batches iter.Seq[[]quipu.Even
 	for range goroutines {
 		senders.Go(func() {
 			for batch := range queue {
-				for _, r := range h.Must(c.SendEvents(context.Background(), batch...)) {
-					if !r.Counted() {
-						h.Fatalf("an event was not counted: %+v", r)
-					}
-				}
+				h.Must(c.SendEvents(context.Background(), batch...))
 			}
 		})
 	}

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/quipudb/quipu/internal/ledger/backupfile"
+	"github.com/quipudb/quipu/internal/tool/admin"
 )
 
 // The longest retention is 90 days after the end of a month, so the data stops growing in the fifth month.
@@ -140,8 +141,8 @@ func (w *agingWorkload) measure(backups backupfile.Dir) map[string]int {
 
 	names := 0
 	for _, c := range w.clients {
-		names += count(w, c.Counters(w.t.Context(), "")) + count(w, c.WithHidden().Counters(w.t.Context(), "")) +
-			count(w, c.WithHidden().Sets(w.t.Context())) + count(w, c.WithHidden().Hashes(w.t.Context()))
+		names += count(w, c.Counters(w.t.Context(), "")) + count(w, admin.WithHidden(c).Counters(w.t.Context(), "")) +
+			count(w, admin.WithHidden(c).Sets(w.t.Context())) + count(w, admin.WithHidden(c).Hashes(w.t.Context()))
 	}
 	return map[string]int{"names": names, "backup": treeKiB(files[len(files)-1].Path), "heap": n.liveHeap() >> 10, "rss": rss}
 }

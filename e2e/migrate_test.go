@@ -9,7 +9,6 @@ import (
 
 	quipuclient "github.com/quipudb/quipu/clients/go/client"
 	"github.com/quipudb/quipu/clients/go/quipu"
-	"github.com/quipudb/quipu/internal/store"
 )
 
 // TestMigrate checks that quipu migrate copies counters, item sets and request IDs from the Raft store
@@ -26,19 +25,19 @@ func testMigrateRoundTrip(t *testing.T, tableNode *server) {
 
 	names, setItems := sized(300, 3000), sized(100, 1500)
 	source, target := newClient(t, origin), newClient(t, tableNode)
-	var ops []store.Op
+	var ops []quipuclient.Op
 	for i := range names - 2 { // two marker counters are added below
-		ops = append(ops, store.Op{Kind: store.KindSet, Name: fmt.Sprint("counter/", i), Value: quipu.Int(int64(i * i))})
+		ops = append(ops, quipuclient.Op{Kind: quipuclient.KindSet, Name: fmt.Sprint("counter/", i), Value: quipu.Int(int64(i * i))})
 	}
 	for i := range setItems {
-		ops = append(ops, store.Op{Kind: store.KindAddItem, Name: "set", Member: fmt.Sprint(i)})
+		ops = append(ops, quipuclient.Op{Kind: quipuclient.KindAddItem, Name: "set", Member: fmt.Sprint(i)})
 	}
 	if _, err := source.Batch(t.Context(), ops); err != nil {
 		t.Fatal(err)
 	}
 	// This request is retried after each migration, and must return its original result.
 	// The counter starts at 2*2, so that result is 9.
-	request := store.Op{Kind: store.KindAdd, Name: "counter/2", Value: quipu.Int(5), Options: &store.Options{ID: source.NewID()}}
+	request := quipuclient.Op{Kind: quipuclient.KindAdd, Name: "counter/2", Value: quipu.Int(5), ID: source.NewID()}
 	checkRequest := func(c *quipuclient.Client, replayed bool) {
 		t.Helper()
 		if got, err := c.Do(t.Context(), request); err != nil || got.Value != quipu.Int(9) || got.Replayed != replayed {
@@ -78,11 +77,11 @@ func testMigrateRoundTrip(t *testing.T, tableNode *server) {
 			t.Fatal(err)
 		}
 		waitFor(t, "the marker to be copied", func() error {
-			page, err := target.List(t.Context(), quipuclient.ListOptions{Prefix: tc.marker, Limit: 1})
+			value, err := target.Get(t.Context(), tc.marker)
 			if err != nil {
 				t.Fatal(err)
 			}
-			if len(page.Counters) == 0 {
+			if value == 0 {
 				return fmt.Errorf("output so far: %s", out.String())
 			}
 			return nil

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"net/http"
 	"path/filepath"
 	"slices"
 	"sync"
@@ -14,7 +15,7 @@ import (
 
 	quipuclient "github.com/quipudb/quipu/clients/go/client"
 	"github.com/quipudb/quipu/clients/go/quipu"
-	"github.com/quipudb/quipu/internal/store"
+	"github.com/quipudb/quipu/clients/go/transport"
 )
 
 // TestQuotaWithNodeKill keeps two quotas nearly exhausted through three nodes, and kills the node that orders their writes.
@@ -70,7 +71,7 @@ type quotaWorker struct {
 	rng    *rand.Rand
 	limits []quipu.Quota
 
-	batched bool // it uses sendBatch
+	batched bool // it uses the client's methods, which send batches, instead of sendAlone
 	ownName string
 	ownUsed int64
 }
@@ -83,14 +84,32 @@ func (w *quotaWorker) observe(statuses ...quipu.QuotaStatus) {
 	}
 }
 
-// sendBatch sends a request together with a consume of the worker's own quota, which must count exactly once. It sometimes
-// sets or deletes that quota.
-func (w *quotaWorker) sendBatch(request quipuclient.QuotaRequest) quipuclient.QuotaResult {
+// observeAll is for a denial of sendAlone, whose error has no status.
+func (w *quotaWorker) observeAll() {
+	for _, q := range w.limits {
+		status, err := w.client.CheckQuota(w.t.Context(), q)
+		if err != nil {
+			w.t.Error(err)
+			return
+		}
+		w.observe(status)
+	}
+}
+
+// sendAlone uses one of the routes that take a single quota request. key is its request ID, if it needs one.
+func sendAlone(t *testing.T, c *quipuclient.Client, method, route, key string, body map[string]any, response any) error {
+	request := transport.Request{Method: method, Path: "/v1/tenants/default/" + route, ID: key}
+	_, err := c.Transport().Do(t.Context(), request, body, response)
+	return err
+}
+
+// useOwnQuota consumes the worker's own quota, which must count exactly once. It sometimes sets or deletes that quota.
+func (w *quotaWorker) useOwnQuota() {
 	ctx, own := w.t.Context(), quipu.Quota{Name: w.ownName, Step: "total", Limit: quipu.Int(1e9)}
-	results := w.client.QuotaBatch(ctx, request, quipuclient.ConsumeRequest(w.client.NewID(), quipu.Int(1), own))
+	got, err := w.client.Consume(ctx, w.client.NewID(), quipu.Int(1), own)
 	w.ownUsed++
-	if got := results[1]; got.Err != nil || got.Consumption.Quotas[0].Used.Floor() != w.ownUsed {
-		w.t.Errorf("got %+v, want %d used", got, w.ownUsed)
+	if err != nil || got.Quotas[0].Used.Floor() != w.ownUsed {
+		w.t.Errorf("got %+v, %v; want %d used", got, err, w.ownUsed)
 	}
 	switch w.rng.IntN(10) {
 	case 0:
@@ -104,7 +123,6 @@ func (w *quotaWorker) sendBatch(request quipuclient.QuotaRequest) quipuclient.Qu
 			w.t.Errorf("delete %s: got %t, %v", own.Name, existed, err)
 		}
 	}
-	return results[0]
 }
 
 // admit consumes or reserves an amount. It returns nil after a denial or an error.
@@ -113,32 +131,35 @@ func (w *quotaWorker) admit() *quotaAdmission {
 	for i := range a.limits {
 		a.limits[i].Amount = new(quipu.Int(a.amount * weight(i)))
 	}
-	var result quipuclient.QuotaResult
+	var consumed quipu.Consumption
+	var r quipu.Reservation
+	var err error
 	ctx, id, unused := w.t.Context(), w.client.NewID(), quipu.Decimal{}
 	consumes := w.rng.IntN(3) == 0
 	switch {
 	case consumes && w.batched:
-		result = w.sendBatch(quipuclient.ConsumeRequest(id, unused, a.limits...))
+		consumed, err = w.client.Consume(ctx, id, unused, a.limits...)
 	case consumes:
-		result.Consumption, result.Err = w.client.Consume(ctx, id, unused, a.limits...)
+		err = sendAlone(w.t, w.client, http.MethodPost, "consume", id, map[string]any{"quotas": a.limits}, &consumed)
 	case w.batched:
-		result = w.sendBatch(quipuclient.ReserveRequest(id.String(), unused, time.Millisecond, a.limits...))
+		r, err = w.client.Reserve(ctx, id, unused, time.Millisecond, a.limits...)
 	default:
-		result.Reservation, result.Err = w.client.Reserve(ctx, id.String(), unused, time.Millisecond, a.limits...)
+		err = sendAlone(w.t, w.client, http.MethodPut, "reservations/"+id, "", map[string]any{"quotas": a.limits, "timeoutMs": 1}, &r)
 	}
 	if consumes {
-		a.quotas, a.used, a.settleSent, a.settled = result.Consumption.Quotas, a.amount, a.sent, time.Now()
+		a.quotas, a.used, a.settleSent, a.settled = consumed.Quotas, a.amount, a.sent, time.Now()
 	} else {
-		r := result.Reservation
 		a.id, a.replayed, a.expiresAt = r.ID, r.Replayed, r.ExpiresAt
 		for _, q := range r.Quotas {
 			a.quotas = append(a.quotas, q.QuotaStatus)
 		}
 	}
-	err := result.Err
+	err = lastFailure(err) // checkQuotaUsage fails if an attempt before a denial has counted
 	a.admitted = time.Now()
 	if denial, ok := errors.AsType[*quipuclient.QuotaError](err); ok {
 		w.observe(denial.Status)
+	} else if errors.Is(err, quipu.ErrQuotaExceeded) {
+		w.observeAll()
 	} else if err == nil {
 		w.observe(a.quotas...)
 		return a
@@ -163,9 +184,9 @@ func (w *quotaWorker) finish(a *quotaAdmission) {
 	}
 	var err error
 	if w.batched {
-		err = w.sendBatch(quipuclient.SettleRequest(a.id, quipu.Decimal{}, amounts...)).Err
-	} else {
 		_, err = w.client.Settle(w.t.Context(), a.id, quipu.Decimal{}, amounts...)
+	} else {
+		err = sendAlone(w.t, w.client, http.MethodPost, "reservations/"+a.id+"/settle", "", map[string]any{"quotas": amounts, "amount": 0}, nil)
 	}
 	if err != nil {
 		w.t.Error(err)
@@ -194,19 +215,27 @@ func testQuotaWithNodeKill(t *testing.T, nodes []*server, victim *server) {
 		}
 		return !t.Failed() && (len(admissions) < total || time.Now().Before(end))
 	}
+	// The batched workers have one client, so that they share requests. The kill interrupts those requests.
+	shared := newQuotaClient(t, append([]*server{victim}, nodes...)...)
 	var wg sync.WaitGroup
 	for i := range workers {
 		w := quotaWorker{
 			t: t, client: newQuotaClient(t, slices.Concat(nodes[i%len(nodes):], nodes[:i%len(nodes)])...),
 			rng:     rand.New(rand.NewPCG(seed, uint64(i))),
 			limits:  []quipu.Quota{{Name: "user", Step: "minute"}, {Name: "org", Step: "total"}},
-			batched: i%2 == 1, ownName: fmt.Sprint("worker", i),
+			batched: i >= len(nodes), ownName: fmt.Sprint("worker", i),
+		}
+		if w.batched {
+			w.client = shared
 		}
 		wg.Go(func() {
 			for more := true; more; {
 				a := w.admit()
 				if more = record(a); a != nil && a.id != "" {
 					w.finish(a)
+				}
+				if w.batched {
+					w.useOwnQuota()
 				}
 			}
 		})
@@ -284,18 +313,18 @@ func TestQuotaMigration(t *testing.T) {
 	source := newServer(t)
 	source.env = []string{"QUIPU_TEST_CLOCK_OFFSET=-5m"}
 	source.start()
-	q, id := quipu.Quota{Name: "api", Step: "minute", Limit: quipu.Int(10)}, store.RequestID{Key: "order-17"}
+	q, id := quipu.Quota{Name: "api", Step: "minute", Limit: quipu.Int(10)}, "order-17"
 	amount := quipu.NewDecimal(7, quipu.FractionScale/4)
 	credits := quipu.Quota{Name: "credits", Step: "total", Limit: quipu.Int(900), Amount: new(quipu.Int(100))}
 	send := func(n *server) (quipu.Consumption, quipu.Reservation) {
 		t.Helper()
 		c := newQuotaClient(t, n)
-		_, deleteErr := c.DeleteQuota(t.Context(), store.RequestID{Key: "delete"}, "credits", "total")
+		_, deleteErr := c.DeleteQuota(t.Context(), "delete", "credits", "total")
 		consumed, consumeErr := c.Consume(t.Context(), id, amount, q, credits)
-		_, setErr := c.SetQuotaUsage(t.Context(), store.RequestID{Key: "set"}, "credits", "total", quipu.Int(5), nil)
-		batch := c.QuotaBatch(t.Context(), quipuclient.ConsumeRequest(store.RequestID{Key: "batched"}, amount, credits))
+		_, setErr := c.SetQuotaUsage(t.Context(), "set", "credits", "total", quipu.Int(5), nil)
+		aloneErr := sendAlone(t, c, http.MethodPost, "consume", "alone", map[string]any{"quotas": []quipu.Quota{credits}}, nil)
 		reserved, reserveErr := c.Reserve(t.Context(), "call-18", quipu.Int(2), time.Hour, q, credits)
-		if err := errors.Join(deleteErr, consumeErr, setErr, batch[0].Err, reserveErr); err != nil {
+		if err := errors.Join(deleteErr, consumeErr, setErr, aloneErr, reserveErr); err != nil {
 			t.Fatal(err)
 		}
 		reserved.Quotas[0].ResetInMs = 0

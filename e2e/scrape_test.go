@@ -13,7 +13,6 @@ import (
 
 	quipuclient "github.com/quipudb/quipu/clients/go/client"
 	"github.com/quipudb/quipu/clients/go/quipu"
-	"github.com/quipudb/quipu/internal/store"
 )
 
 // checkScrapeSyntax checks text with promtool. It accepts advice on style, such as a missing help text.
@@ -48,9 +47,9 @@ func testScrape(t *testing.T, nodes []*server, startNodes func()) {
 	}
 	defer writer.CloseIdle()
 	increment := func(names ...string) error {
-		ops := make([]store.Op, len(names))
+		ops := make([]quipuclient.Op, len(names))
 		for i, name := range names {
-			ops[i] = store.Op{Kind: store.KindAdd, Name: name, Value: quipu.Int(1)}
+			ops[i] = quipuclient.Op{Kind: quipuclient.KindAdd, Name: name, Value: quipu.Int(1)}
 		}
 		_, err := writer.Atomic(t.Context(), ops)
 		return err

@@ -25,7 +25,6 @@ import (
 	"time"
 
 	quipuclient "github.com/quipudb/quipu/clients/go/client"
-	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/auth"
 	"github.com/quipudb/quipu/internal/store"
 	"github.com/quipudb/quipu/internal/testutil/poll"
@@ -215,11 +214,7 @@ func TestSecureCluster(t *testing.T) {
 func testSecureCluster(t *testing.T, c *secureCluster) {
 	client := c.goClient()
 	clients := map[string]incrementer{"curl": c.curl, "redis-cli": c.redisCLI, "redis-py": c.redisPy()}
-	clients["go"] = func(text string) (int64, error) {
-		id, _ := store.ParseRequestID(text)
-		r, err := client.Do(t.Context(), store.Op{Kind: store.KindAdd, Name: "go", Value: quipu.Int(1), Options: &store.Options{ID: id}})
-		return r.Value.Floor(), err
-	}
+	clients["go"] = func(id string) (int64, error) { return client.Add(t.Context(), "go", 1, quipuclient.WithID(id)) }
 	ctx, stop := context.WithCancel(t.Context())
 	var load sync.WaitGroup
 	defer load.Wait()

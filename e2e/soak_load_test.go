@@ -19,7 +19,6 @@ import (
 
 	quipuclient "github.com/quipudb/quipu/clients/go/client"
 	"github.com/quipudb/quipu/clients/go/quipu"
-	"github.com/quipudb/quipu/internal/store"
 	"github.com/quipudb/quipu/internal/testutil/poll"
 )
 
@@ -47,7 +46,6 @@ const (
 type soakLoad struct {
 	servers   []string
 	transport soakTransport
-	ids       *store.IDSource
 
 	// running is canceled to stop the clients after their current call.
 	running context.Context
@@ -110,7 +108,7 @@ func (st *soakTransport) takeSlowest() string {
 
 // startSoakLoad starts clients that together send about rate writes per second, or fewer on a slow machine.
 func startSoakLoad(t *testing.T, nodes []*server, rate int) *soakLoad {
-	l := &soakLoad{ids: store.NewIDSource(nil)}
+	l := new(soakLoad)
 	l.transport.MaxIdleConnsPerHost = 32
 	for _, n := range nodes {
 		l.servers = append(l.servers, n.httpAddr)
@@ -135,7 +133,7 @@ func startSoakLoad(t *testing.T, nodes []*server, rate int) *soakLoad {
 		return time.Duration(soakBatchOps / (fraction * float64(rate)) * float64(time.Second))
 	}
 	for i := range soakTenants {
-		for _, newID := range []func() store.RequestID{l.ids.Next, newOpaqueKey} {
+		for _, newID := range []func() string{newUUID, newOpaqueKey} {
 			start(soakTenant(i), share(0.4/2/soakTenants), func(c *soakClient) error { return c.addAndReplay(i, newID) })
 		}
 		start(soakTenant(i), 10*time.Second, func(c *soakClient) error { return c.listCounters(i) })
@@ -166,8 +164,8 @@ func soakTenant(i int) string { return fmt.Sprint("tenant-", i) }
 
 func soakCounter(i int) string { return fmt.Sprintf("total/%04d", i) }
 
-func newOpaqueKey() store.RequestID {
-	return store.RequestID{Key: fmt.Sprintf("key-%016x%016x", rand.Uint64(), rand.Uint64())}
+func newOpaqueKey() string {
+	return fmt.Sprintf("key-%016x%016x", rand.Uint64(), rand.Uint64())
 }
 
 // via returns a client that tries the given node first. A client stays with the last node that responded, so
@@ -254,30 +252,30 @@ func (c *soakClient) next() bool {
 }
 
 // write sends a batch, and returns an error unless every operation succeeds with a result that is valid.
-func (c *soakClient) write(node int, ops []store.Op, valid func(i int, r store.Result) bool) ([]store.Result, error) {
+func (c *soakClient) write(node int, ops []quipuclient.Op, valid func(i int, r quipuclient.Result) bool) ([]quipuclient.Result, error) {
 	results, err := c.via(node, c.tenant).Batch(context.Background(), ops)
 	if err != nil {
 		return nil, fmt.Errorf("batch starting with %v %s: %w", ops[0].Kind, ops[0].Name, err)
 	}
 	for i, r := range results {
-		if r.Code != quipu.CodeOK || !valid(i, r) {
-			return nil, fmt.Errorf("%v %s with ID %q: unexpected result %+v", ops[i].Kind, ops[i].Name, ops[i].ID(), r)
+		if !valid(i, r) {
+			return nil, fmt.Errorf("%v %s with ID %q: unexpected result %+v", ops[i].Kind, ops[i].Name, r.ID, r)
 		}
 	}
 	c.writes.Add(int64(len(ops)))
 	return results, nil
 }
 
-func randomTTL(least, most time.Duration) store.Expiry {
-	return store.Expiry{Mode: store.ExpirySet, Ms: (least + rand.N(most-least)).Milliseconds()}
+func randomTTLMs(least, most time.Duration) int64 {
+	return (least + rand.N(most-least)).Milliseconds()
 }
 
 // addAndReplay adds to random counters, and gives some a TTL of days. It sends some batches again later, through
 // another node.
-func (c *soakClient) addAndReplay(tenant int, newID func() store.RequestID) error {
+func (c *soakClient) addAndReplay(tenant int, newID func() string) error {
 	type batch struct {
-		ops       []store.Op
-		results   []store.Result
+		ops       []quipuclient.Op
+		results   []quipuclient.Result
 		sent, due time.Time
 	}
 	var pending []batch // to be replayed, in order
@@ -286,16 +284,16 @@ func (c *soakClient) addAndReplay(tenant int, newID func() store.RequestID) erro
 		var counters [soakBatchOps]int
 		for i := range counters {
 			counters[i] = rand.IntN(soakCounters)
-			op := store.Op{Kind: store.KindAdd, Name: soakCounter(counters[i]), Value: quipu.Int(1 + rand.Int64N(1000))}
-			op.Options = &store.Options{ID: newID()}
+			op := quipuclient.Op{Kind: quipuclient.KindAdd, Name: soakCounter(counters[i]), Value: quipu.Int(1 + rand.Int64N(1000))}
+			op.ID = newID()
 			if i%4 == 0 {
-				op.Options.Expiry = randomTTL(24*time.Hour, 30*24*time.Hour)
+				op.TTLMs = randomTTLMs(24*time.Hour, 30*24*time.Hour)
 			}
 			b.ops = append(b.ops, op)
 			c.sent[tenant][counters[i]].Add(op.Value.Floor())
 		}
 		var err error
-		b.results, err = c.write(c.node, b.ops, func(i int, r store.Result) bool {
+		b.results, err = c.write(c.node, b.ops, func(i int, r quipuclient.Result) bool {
 			return r.Value.Floor() <= c.sent[tenant][counters[i]].Load()
 		})
 		if err != nil {
@@ -313,7 +311,7 @@ func (c *soakClient) addAndReplay(tenant int, newID func() store.RequestID) erro
 			if time.Since(old.sent) > soakMaxReplayAge {
 				continue
 			}
-			isOriginal := func(i int, r store.Result) bool { return r.Replayed && r.Value == old.results[i].Value }
+			isOriginal := func(i int, r quipuclient.Result) bool { return r.Replayed && r.Value == old.results[i].Value }
 			if _, err := c.write(c.node+1, old.ops, isOriginal); err != nil {
 				return fmt.Errorf("replay after %v: %w", time.Since(old.sent), err)
 			}
@@ -378,7 +376,7 @@ func (c *soakClient) sendEvents() error {
 	for c.next() {
 		var events []quipu.Event
 		for range soakBatchOps {
-			events = append(events, quipu.Event{ID: newOpaqueKey().Key, Name: soakEventName})
+			events = append(events, quipu.Event{ID: newOpaqueKey(), Name: soakEventName})
 		}
 		samples = append(samples, events[0])
 		events = append(events, samples[rand.IntN(len(samples))])
@@ -387,7 +385,7 @@ func (c *soakClient) sendEvents() error {
 			return fmt.Errorf("send events: %w", err)
 		}
 		for i, r := range results {
-			if !r.Counted() || i == soakBatchOps && r.Status != quipu.EventDuplicate {
+			if i == soakBatchOps && !r.Duplicate {
 				return fmt.Errorf("event %d with ID %s: unexpected result %+v", i, events[i].ID, r)
 			}
 		}
@@ -399,12 +397,12 @@ func (c *soakClient) sendEvents() error {
 // createExpiring creates counters with a TTL. The function name must return a new name for each number.
 func (c *soakClient) createExpiring(name func(n int) string) error {
 	for n := 0; c.next(); n += soakBatchOps {
-		ops := make([]store.Op, soakBatchOps)
+		ops := make([]quipuclient.Op, soakBatchOps)
 		for i := range ops {
-			options := &store.Options{Expiry: randomTTL(time.Second, soakMaxTTL)}
-			ops[i] = store.Op{Kind: store.KindAdd, Name: name(n + i), Value: quipu.Int(1), Options: options}
+			ttl := randomTTLMs(time.Second, soakMaxTTL)
+			ops[i] = quipuclient.Op{Kind: quipuclient.KindAdd, Name: name(n + i), Value: quipu.Int(1), TTLMs: ttl}
 		}
-		if _, err := c.write(c.node, ops, func(_ int, r store.Result) bool { return r.Value == quipu.Int(1) }); err != nil {
+		if _, err := c.write(c.node, ops, func(_ int, r quipuclient.Result) bool { return r.Value == quipu.Int(1) }); err != nil {
 			return err
 		}
 		c.expiring.Add(soakBatchOps)
@@ -440,12 +438,14 @@ func (c *soakClient) fillAndDropSets() error {
 			if !c.next() {
 				return nil
 			}
-			size, ops := len(items), make([]store.Op, soakBatchOps)
+			size, ops := len(items), make([]quipuclient.Op, soakBatchOps)
 			for i := range ops {
 				items = append(items, fmt.Sprintf("item-%012d", round*soakSetItems/2+len(items)))
-				ops[i] = store.Op{Kind: store.KindAddItem, Name: set, Member: items[size+i]}
+				ops[i] = quipuclient.Op{Kind: quipuclient.KindAddItem, Name: set, Member: items[size+i]}
 			}
-			isNew := func(i int, r store.Result) bool { return r.Changed && r.Value == quipu.Int(int64(size+i+1)) }
+			isNew := func(i int, r quipuclient.Result) bool {
+				return !r.MemberExisted && r.Value == quipu.Int(int64(size+i+1))
+			}
 			if _, err := c.write(c.node, ops, isNew); err != nil {
 				return err
 			}
@@ -465,7 +465,7 @@ func (c *soakClient) fillAndDropSets() error {
 		c.lists.Add(1)
 
 		if round%4 == 3 {
-			if err := client.DeleteTenant(ctx, c.ids.Next()); err != nil {
+			if err := client.DeleteTenant(ctx, client.NewID()); err != nil {
 				return fmt.Errorf("delete the tenant: %w", err)
 			}
 		} else if size, err := client.Delete(ctx, set); err != nil || size != soakSetItems {

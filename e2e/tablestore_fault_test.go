@@ -231,22 +231,22 @@ func (s *server) sendUntilOK(op store.Op, id string) (res store.Result) {
 // applied, and that its shard keeps working.
 func TestOversizedBatch(t *testing.T) {
 	onOneTableStore(t, func(t *testing.T, db database) {
-		var ops []store.Op
+		var ops []quipuclient.Op
 		for i := range 2000 {
-			ops = append(ops, addOp(fmt.Sprintf("%0400d", i), 1))
+			ops = append(ops, quipuclient.Op{Kind: quipuclient.KindAdd, Name: fmt.Sprintf("%0400d", i), Value: quipu.Int(1)})
 		}
 		for i, n := range db.startCluster(t, 2, 1).nodes { // the owner, and a node that forwards
 			client := newStrictClient(t, n, quipu.DefaultTenant)
-			_, err := client.Atomic(t.Context(), slices.Clone(ops))
+			_, err := client.Atomic(t.Context(), ops)
 			if !errors.Is(err, quipu.ErrTooLarge) {
 				t.Errorf("%s: got %v, want %v", n.name, err, quipu.ErrTooLarge)
 			}
 			// Without atomicity, the same operations take several records.
-			results, err := client.Batch(t.Context(), slices.Clone(ops))
+			results, err := client.Batch(t.Context(), ops)
 			if err != nil {
 				t.Fatal(err)
 			}
-			if j := slices.IndexFunc(results, func(r store.Result) bool { return r.Value != quipu.Int(int64(i+1)) }); j >= 0 {
+			if j := slices.IndexFunc(results, func(r quipuclient.Result) bool { return r.Value != quipu.Int(int64(i+1)) }); j >= 0 {
 				t.Errorf("%s: operation %d: got %+v, want the value %d", n.name, j, results[j], i+1)
 			}
 		}

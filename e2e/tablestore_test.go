@@ -16,6 +16,7 @@ import (
 
 	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/limit"
+	"github.com/quipudb/quipu/internal/tool/admin"
 )
 
 // TestTableStoreContention checks that counts are exact when all nodes write to the same counter and
@@ -120,7 +121,7 @@ func TestTableStoreCommands(t *testing.T) {
 			{"store init --store bigtable", "--bigtable-project", 2},
 			{"health", "", 0},
 		})
-		if _, err := newStrictClient(t, s, "default").Clock(t.Context()); !errors.Is(err, quipu.ErrInvalid) {
+		if _, err := admin.Clock(t.Context(), newStrictClient(t, s, "default")); !errors.Is(err, quipu.ErrInvalid) {
 			t.Errorf("clock: got %v, want a rejection without retries", err)
 		}
 		checkContains(t, s.mustRun("node", "list"), "SHARDS", "n1", "alive", " 0-3 ")

@@ -50,7 +50,7 @@ func (w *usageWorkload) send(t *testing.T, c *quipuclient.Client, known, n int) 
 		t.Fatal(err)
 	}
 	for i, r := range results {
-		if !r.Counted() || i < known && r.Status != quipu.EventDuplicate {
+		if i < known && !r.Duplicate {
 			t.Fatalf("event %d of %d, with %d sent before: got %+v", i, n, known, r)
 		}
 	}
@@ -139,17 +139,33 @@ func closeAndErase(t *testing.T, c *quipuclient.Client) (verify func(*testing.T,
 	}
 	return func(t *testing.T, c *quipuclient.Client) {
 		t.Helper()
-		results, sendErr := c.SendEvents(ctx, sent[0], quipu.Event{ID: "3", Name: "calls", Subject: "gone", Time: earlier},
-			quipu.Event{ID: "4", Name: "calls", Subject: "stays", Time: earlier.AddDate(0, 0, -5)})
-		usage, usageErr := c.Usage(ctx, quipuclient.UsageQuery{Name: "calls", By: []string{"subject"}})
-		if err := errors.Join(sendErr, usageErr); err != nil {
+		results, _ := c.SendEvents(ctx, sent[0], quipu.Event{ID: "3", Name: "calls", Subject: "gone", Time: earlier},
+			quipu.Event{ID: "4", Name: "calls", Subject: "stays", Time: earlier.AddDate(0, 0, -5)}) // each result has its own error
+		usage, err := c.Usage(ctx, quipuclient.UsageQuery{Name: "calls", By: []string{"subject"}})
+		if err != nil {
 			t.Fatal(err)
 		}
-		if results[0].Status != quipu.EventDuplicate || results[1].Reason != "erased" || results[2].Reason != "closed" ||
+		if !results[0].Duplicate || rejectionReason(results[1].Err) != "erased" || rejectionReason(results[2].Err) != "closed" ||
 			len(usage.Rows) != 1 || usage.Rows[0].Subject != "stays" || usage.Rows[0].Value != quipu.Int(1) {
 			t.Errorf("got the results %+v and the rows %+v", results, usage.Rows)
 		}
 	}
+}
+
+// rejectionReason returns the reason for which the last attempt to send an event was rejected, or "".
+func rejectionReason(err error) string {
+	if rejection, ok := errors.AsType[*quipuclient.EventError](lastFailure(err)); ok {
+		return rejection.Reason
+	}
+	return ""
+}
+
+// lastFailure returns the error of the last attempt if err is an unknown outcome, and otherwise err.
+func lastFailure(err error) error {
+	if unknown, ok := errors.AsType[*quipu.UnknownError](err); ok {
+		return unknown.Cause
+	}
+	return err
 }
 
 // TestUsageSurvivesBackupAndMigration checks that the event IDs, the history, the time zone, the closing time and the

@@ -14,7 +14,6 @@ import (
 	"github.com/quipudb/quipu/clients/go/client"
 	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/network/tlsconfig"
-	"github.com/quipudb/quipu/internal/store"
 )
 
 const loadCounter = "load"
@@ -25,7 +24,7 @@ type load struct {
 	client *client.Client
 
 	mu      sync.Mutex
-	ids     []store.RequestID
+	ids     []string
 	slowest time.Duration
 }
 
@@ -47,8 +46,8 @@ func (o *operator) newLoad() *load {
 	return &load{operator: o, client: cl}
 }
 
-func addOp(id store.RequestID) store.Op {
-	return store.Op{Kind: store.KindAdd, Name: loadCounter, Value: quipu.Int(1), Options: &store.Options{ID: id}}
+func addOp(id string) client.Op {
+	return client.Op{Kind: client.KindAdd, Name: loadCounter, Value: quipu.Int(1), ID: id}
 }
 
 // add increments the counter. The client retries until that succeeds.
@@ -98,7 +97,7 @@ func (l *load) check(want int) {
 func (l *load) checkResend() {
 	l.t.Helper()
 	for ids := range slices.Chunk(l.ids, 1000) {
-		var ops []store.Op
+		var ops []client.Op
 		for _, id := range ids {
 			ops = append(ops, addOp(id))
 		}

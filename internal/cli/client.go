@@ -15,7 +15,6 @@ import (
 
 	"github.com/quipudb/quipu/clients/go/client"
 	"github.com/quipudb/quipu/clients/go/quipu"
-	"github.com/quipudb/quipu/internal/store"
 )
 
 // serverFlags are shared by all commands that contact a server.
@@ -40,7 +39,7 @@ func (f *serverFlags) client() (*client.Client, error) { return f.clientFor(quip
 // send makes an administrative request for which package client has no method, and returns the body
 // if the status is 200. It does not apply --timeout, because a backup can take arbitrarily long.
 func send(ctx context.Context, cl *client.Client, method, path string) (io.ReadCloser, error) {
-	resp, err := cl.Send(ctx, method, path)
+	resp, err := cl.Transport().Open(ctx, method, path)
 	if err != nil {
 		return nil, err
 	}
@@ -130,12 +129,12 @@ type retryFlags struct {
 }
 
 // requestID returns the value of --request-id, or a new ID if the flag is not set.
-func (f *retryFlags) requestID(cl *client.Client) store.RequestID {
-	return cmp.Or(store.RequestID(f.RequestID), cl.NewID())
+func (f *retryFlags) requestID(cl *client.Client) string {
+	return cmp.Or(string(f.RequestID), cl.NewID())
 }
 
 // withRetryHint adds the request ID of a write to err if the write's outcome is unknown.
-func withRetryHint(err error, id store.RequestID) error {
+func withRetryHint(err error, id string) error {
 	if errors.Is(err, quipu.ErrUnknown) {
 		return fmt.Errorf("%w\nto retry safely, run the same command with --request-id=%s", err, id)
 	}

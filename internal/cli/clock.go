@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/quipudb/quipu/clients/go/client"
+	"github.com/quipudb/quipu/internal/tool/admin"
 )
 
 type clockCmd struct {
@@ -22,7 +23,7 @@ func (c *clockStatusCmd) Run(ctx context.Context, cl *client.Client) error {
 	if c.JSON {
 		return c.printResponse(ctx, cl, http.MethodGet, "/v1/clock")
 	}
-	clock, err := cl.Clock(ctx)
+	clock, err := admin.Clock(ctx, cl)
 	if err != nil {
 		return err
 	}
@@ -56,7 +57,7 @@ func (*clockResetCmd) Help() string {
 
 // Run returns once the reset is committed.
 func (c *clockResetCmd) Run(ctx context.Context, cl *client.Client) error {
-	clock, err := cl.Clock(ctx)
+	clock, err := admin.Clock(ctx, cl)
 	if err != nil {
 		return err
 	}
@@ -68,7 +69,7 @@ func (c *clockResetCmd) Run(ctx context.Context, cl *client.Client) error {
 	if !c.Yes && !confirm(ctx, question) {
 		return errNotConfirmed
 	}
-	if err := cl.ResetClock(ctx); err != nil {
+	if err := admin.ResetClock(ctx, cl); err != nil {
 		return err
 	}
 	if c.JSON {

@@ -8,7 +8,6 @@ import (
 
 	"github.com/quipudb/quipu/clients/go/client"
 	"github.com/quipudb/quipu/clients/go/quipu"
-	"github.com/quipudb/quipu/internal/store"
 )
 
 type addCmd struct {
@@ -21,14 +20,14 @@ type addCmd struct {
 }
 
 func (c *addCmd) Run(ctx context.Context, cl *client.Client) error {
-	opts := store.Options{Lower: c.Lower, Upper: c.Upper}
+	op := client.Op{Kind: client.KindAdd, Name: c.Name, Value: c.Delta, Lower: c.Lower, Upper: c.Upper}
 	if c.TTL != nil {
 		if *c.TTL < time.Millisecond {
 			return usageErrorf("--ttl is %v, must be at least 1ms", *c.TTL)
 		}
-		opts.Expiry = store.Expiry{Mode: store.ExpirySet, Ms: c.TTL.Milliseconds()}
+		op.TTLMs = c.TTL.Milliseconds()
 	}
-	return c.write(ctx, cl, store.Op{Kind: store.KindAdd, Name: c.Name, Value: c.Delta, Options: &opts})
+	return c.write(ctx, cl, op)
 }
 
 type getCmd struct {
@@ -37,8 +36,8 @@ type getCmd struct {
 }
 
 func (c *getCmd) Run(ctx context.Context, cl *client.Client) error {
-	op := store.Op{Kind: store.KindGet, Name: c.Name}
-	result, err := cl.Do(ctx, op)
+	op := client.Op{Kind: client.KindGet, Name: c.Name}
+	result, err := runOp(ctx, cl, op)
 	if errors.Is(err, quipu.ErrWrongKind) {
 		return fmt.Errorf("%q is not a counter: read a hash with quipu hash get, or a set with quipu items list --set", c.Name)
 	}
@@ -58,7 +57,7 @@ type setCmd struct {
 }
 
 func (c *setCmd) Run(ctx context.Context, cl *client.Client) error {
-	return c.write(ctx, cl, store.Op{Kind: store.KindSet, Name: c.Name, Value: c.Value})
+	return c.write(ctx, cl, client.Op{Kind: client.KindSet, Name: c.Name, Value: c.Value})
 }
 
 type resetCmd struct {
@@ -67,7 +66,7 @@ type resetCmd struct {
 }
 
 func (c *resetCmd) Run(ctx context.Context, cl *client.Client) error {
-	return c.write(ctx, cl, store.Op{Kind: store.KindReset, Name: c.Name})
+	return c.write(ctx, cl, client.Op{Kind: client.KindReset, Name: c.Name})
 }
 
 type deleteCmd struct {
@@ -76,7 +75,7 @@ type deleteCmd struct {
 }
 
 func (c *deleteCmd) Run(ctx context.Context, cl *client.Client) error {
-	return c.write(ctx, cl, store.Op{Kind: store.KindDelete, Name: c.Name})
+	return c.write(ctx, cl, client.Op{Kind: client.KindDelete, Name: c.Name})
 }
 
 type listCmd struct {
@@ -97,27 +96,32 @@ type writeFlags struct {
 }
 
 // write executes op with a request ID and prints the result.
-func (f *writeFlags) write(ctx context.Context, cl *client.Client, op store.Op) error {
-	if op.Options == nil {
-		op.Options = new(store.Options)
-	}
-	op.Options.ID = f.requestID(cl)
-	result, err := cl.Do(ctx, op)
+func (f *writeFlags) write(ctx context.Context, cl *client.Client, op client.Op) error {
+	op.ID = f.requestID(cl)
+	result, err := runOp(ctx, cl, op)
 	if err != nil {
-		return withRetryHint(err, op.Options.ID)
+		return withRetryHint(err, op.ID)
 	}
 	return f.printResult(op, result)
 }
 
+// runOp is like cl.Do, but checks the name first. The server's message would refer to a position in a batch.
+func runOp(ctx context.Context, cl *client.Client, op client.Op) (client.Result, error) {
+	if err := quipu.ValidateName(op.Name); err != nil {
+		return client.Result{}, err
+	}
+	return cl.Do(ctx, op)
+}
+
 // printResult prints the counter's value, or its previous value after a reset or delete. With
 // --json, it prints both.
-func (f *serverFlags) printResult(op store.Op, result store.Result) error {
+func (f *serverFlags) printResult(op client.Op, result client.Result) error {
 	value := result.Value
 	var old *quipu.Decimal
 	switch op.Kind {
-	case store.KindReset, store.KindDelete:
+	case client.KindReset, client.KindDelete:
 		value, old = result.Old, new(result.Old)
-	case store.KindSet:
+	case client.KindSet:
 		old = new(result.Old)
 	}
 	return printOne(f.JSON, struct {
@@ -127,5 +131,5 @@ func (f *serverFlags) printResult(op store.Op, result store.Result) error {
 		Revision uint64         `json:"revision"`
 		TTLMs    int64          `json:"ttlMs,omitempty"`
 		Replayed bool           `json:"replayed,omitempty"`
-	}{op.Name, result.Value, old, result.Revision, result.ExpireAt - result.Now, result.Replayed}, value)
+	}{op.Name, result.Value, old, result.Revision, result.TTLMs, result.Replayed}, value)
 }

@@ -152,10 +152,10 @@ func (e endpoint) explain(err error) error {
 	if err == nil {
 		return nil
 	}
-	if remedy := e.remedy(err); remedy != "" {
+	if remedy := e.remedy(lastFailure(err)); remedy != "" {
 		err = fmt.Errorf("%w\n%s", err, remedy)
 	}
-	if !errors.Is(err, client.ErrNoServer) || errors.Is(err, quipu.ErrUnknown) {
+	if !errors.Is(err, client.ErrNoServer) {
 		return err
 	}
 	if errors.Is(err, syscall.ECONNREFUSED) {
@@ -163,6 +163,14 @@ func (e endpoint) explain(err error) error {
 			strings.Join(e.servers, ", "), e.serverFlag)
 	}
 	return &exitError{exitNoServer, err}
+}
+
+// lastFailure returns the error of the last attempt if err is an unknown outcome, and otherwise err.
+func lastFailure(err error) error {
+	if unknown, ok := errors.AsType[*quipu.UnknownError](err); ok {
+		return unknown.Cause
+	}
+	return err
 }
 
 func (e endpoint) remedy(err error) string {

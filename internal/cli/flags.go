@@ -101,12 +101,12 @@ func (s *byteSize) UnmarshalText(text []byte) error {
 }
 
 // requestIDValue is a flag value that holds a valid request ID.
-type requestIDValue store.RequestID
+type requestIDValue string
 
 // UnmarshalText implements encoding.TextUnmarshaler.
 func (v *requestIDValue) UnmarshalText(text []byte) error {
 	id, err := store.ParseRequestID(string(text))
-	*v = requestIDValue(id)
+	*v = requestIDValue(id.String())
 	return err
 }
 

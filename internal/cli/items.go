@@ -57,7 +57,7 @@ func (c *itemsListCmd) Run(ctx context.Context, cl *client.Client) error {
 
 // reportCount prints the number that a client call returned, or returns the call's error.
 func (f *itemSetFlags) reportCount(jsonKey string, n int64, err error) error {
-	if errors.Is(err, quipu.ErrUnknown) {
+	if _, partial := errors.AsType[*client.BatchError](err); partial || errors.Is(err, quipu.ErrUnknown) {
 		return fmt.Errorf("%w\nthis command is idempotent, so it is safe to run it again", err)
 	} else if err != nil {
 		return err

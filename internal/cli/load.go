@@ -163,28 +163,37 @@ func parseEventLine(line []byte) (quipu.Event, error) {
 
 // flush sends the batch, and reports its rejected events.
 func (l *eventLoader) flush(ctx context.Context) error {
-	results, err := l.client.SendEvents(ctx, l.batch...)
-	if errors.Is(err, quipu.ErrUnknown) {
-		l.totals.Unknown += len(l.batch)
-	}
-	if err != nil {
-		return fmt.Errorf("stopped at line %d: %w; it is safe to load the same events again", l.batchLines[0], err)
-	}
+	results, _ := l.client.SendEvents(ctx, l.batch...) // each result has its own error
+	var failure error
 	for i, result := range results {
-		switch result.Status {
-		case quipu.EventAccepted:
-			l.totals.Accepted++
-		case quipu.EventDuplicate:
-			l.totals.Duplicates++
-		case quipu.EventRejected:
-			l.totals.Rejected++
-			l.progress.printLine("line %d: rejected (%s): %s", l.batchLines[i], result.Reason, result.Detail)
-		default:
-			l.totals.Unknown++
-			l.progress.printLine("line %d: the outcome is unknown, and a retry was rejected: %s", l.batchLines[i], result.Detail)
+		if err := l.record(l.batchLines[i], result); err != nil && failure == nil {
+			failure = fmt.Errorf("stopped at line %d: %w; it is safe to load the same events again", l.batchLines[i], err)
 		}
 	}
 	l.batch, l.batchLines, l.batchBytes = nil, nil, 0
 	l.progress.update("%v", l.totals)
+	return failure
+}
+
+// record adds the result of a line's event to the totals. It returns an error if the request failed, and not only the event.
+func (l *eventLoader) record(line int, result client.EventResult) error {
+	rejection, rejected := errors.AsType[*client.EventError](lastFailure(result.Err))
+	switch {
+	case result.Duplicate:
+		l.totals.Duplicates++
+	case result.Err == nil:
+		l.totals.Accepted++
+	case errors.Is(result.Err, quipu.ErrUnknown):
+		l.totals.Unknown++
+		if !rejected {
+			return result.Err
+		}
+		l.progress.printLine("line %d: the outcome is unknown, and a retry was rejected: %s", line, rejection.Detail)
+	case rejected:
+		l.totals.Rejected++
+		l.progress.printLine("line %d: rejected (%s): %s", line, rejection.Reason, rejection.Detail)
+	default:
+		return result.Err
+	}
 	return nil
 }

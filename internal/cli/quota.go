@@ -44,7 +44,7 @@ func (f *quotaFlags) quota() quipu.Quota {
 // explainDenial gives a certain denial its exit code, and prints the quota if the output is JSON.
 func (f *quotaFlags) explainDenial(err error) error {
 	denial, ok := errors.AsType[*client.QuotaError](err)
-	if !ok || errors.Is(err, quipu.ErrUnknown) {
+	if !ok {
 		return err
 	}
 	err = &exitError{exitDenied, err}

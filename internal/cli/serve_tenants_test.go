@@ -14,7 +14,6 @@ import (
 
 	"github.com/quipudb/quipu/clients/go/client"
 	"github.com/quipudb/quipu/clients/go/quipu"
-	"github.com/quipudb/quipu/internal/store"
 	"github.com/quipudb/quipu/internal/testutil/poll"
 )
 
@@ -71,7 +70,7 @@ func TestTenantLimits(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer c.CloseIdle()
-	add := func(name string) store.Op { return store.Op{Kind: store.KindAdd, Name: name, Value: quipu.Int(1)} }
+	add := func(name string) client.Op { return client.Op{Kind: client.KindAdd, Name: name, Value: quipu.Int(1)} }
 
 	var created atomic.Int64
 	var wg sync.WaitGroup
@@ -91,7 +90,7 @@ func TestTenantLimits(t *testing.T) {
 	n.expectPage("/metrics", `quipu_tenant_limit_rejections_total{limit="names"} 15`)
 
 	reload("tenant-max-names: {acme: 6}\ntenant-rate-limit: {acme: 1}")
-	if _, err := c.Atomic(t.Context(), slices.Repeat([]store.Op{add("sixth")}, 5000)); err != nil {
+	if _, err := c.Atomic(t.Context(), slices.Repeat([]client.Op{add("sixth")}, 5000)); err != nil {
 		t.Fatalf("batch larger than the burst: %v", err)
 	}
 	wg.Go(func() {

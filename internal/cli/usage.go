@@ -28,7 +28,7 @@ type eventCmd struct {
 }
 
 func (c *eventCmd) Run(ctx context.Context, cl *client.Client) error {
-	event := quipu.Event{ID: cl.NewID().String(), Time: c.Time, Name: c.Name, Labels: c.Label, Value: c.Value}
+	event := quipu.Event{ID: cl.NewID(), Time: c.Time, Name: c.Name, Labels: c.Label, Value: c.Value}
 	if c.ID != nil {
 		event.ID = *c.ID
 	}
@@ -42,18 +42,17 @@ func (c *eventCmd) Run(ctx context.Context, cl *client.Client) error {
 		return usageErrorf("--id, --item and --subject must not be empty") // the client would treat the flag as omitted
 	}
 	results, err := cl.SendEvents(ctx, event)
-	if err == nil && results[0].Status == quipu.EventUnknown {
-		err = &quipu.Error{Code: quipu.CodeUnknown, Message: "the outcome is unknown, and a retry was rejected: " + results[0].Detail}
-	}
 	switch {
 	case errors.Is(err, quipu.ErrUnknown):
 		return fmt.Errorf("%w\nto retry safely, run the same command with --id=%s", err, event.ID)
 	case err != nil:
 		return err
-	case !results[0].Counted():
-		return fmt.Errorf("event rejected (%s): %s", results[0].Reason, results[0].Detail)
 	}
-	return printOne(c.JSON, map[string]any{"id": event.ID, "status": results[0].Status}, results[0].Status)
+	status := quipu.EventAccepted
+	if results[0].Duplicate {
+		status = quipu.EventDuplicate
+	}
+	return printOne(c.JSON, map[string]any{"id": event.ID, "status": status}, status)
 }
 
 type usageCmd struct {

@@ -11,7 +11,6 @@ import (
 	"time"
 
 	"github.com/quipudb/quipu/clients/go/quipu"
-	"github.com/quipudb/quipu/internal/store"
 )
 
 const (
@@ -83,8 +82,8 @@ type BufferedCounter struct {
 // bufferedWrite is an add that no server has confirmed yet. The zero value means that there is none.
 type bufferedWrite struct {
 	amount       quipu.Decimal
-	id           store.RequestID // zero if the write needs a new ID
-	maybeApplied bool            // an earlier flush has an unknown outcome
+	id           string // empty if the write needs a new ID
+	maybeApplied bool   // an earlier flush has an unknown outcome
 }
 
 // DroppedError reports an amount that a [Buffer] has removed without a confirmation, because a retry cannot succeed.
@@ -92,7 +91,7 @@ type DroppedError struct {
 	Name   string
 	Amount quipu.Decimal
 	// Err is the server's rejection, such as [quipu.ErrWrongKind] or [quipu.ErrTooManyNames]. The amount was not
-	// counted, unless Err also matches [quipu.ErrUnknown]. That happens if an earlier attempt had an unknown outcome,
+	// counted, unless Err is a [*quipu.UnknownError]. That happens if an earlier attempt had an unknown outcome,
 	// for example if a response was lost and no server was reachable until the request ID expired.
 	Err error
 }
@@ -151,12 +150,9 @@ func (c *BufferedCounter) Add(delta int64) error { return c.AddDecimal(quipu.Int
 // AddDecimal adds delta, which may be negative, to the buffer. It never waits for a flush, and does not allocate. The
 // increment is not durable until it has been flushed.
 //
-// After an error, the increment is not counted. The error is [ErrBufferClosed], [quipu.ErrOverflow] if the whole part
-// of the unflushed sum would not fit in an int64, or [quipu.ErrInvalid] if delta is malformed.
+// After an error, the increment is not counted. The error is [ErrBufferClosed], or [quipu.ErrOverflow] if the whole part
+// of the unflushed sum would not fit in an int64.
 func (c *BufferedCounter) AddDecimal(delta quipu.Decimal) error {
-	if delta.Fraction() >= quipu.FractionScale {
-		return quipu.Invalid("value", "has a fraction of 1 or more")
-	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	// Close sets the flag before its flush takes c.mu, so that flush includes every accepted increment.
@@ -258,7 +254,7 @@ func (b *Buffer) flush(ctx context.Context) (dropped []error, err error) {
 
 func (c *BufferedCounter) hasWrite() bool { return c.write.amount.Sign() != 0 }
 
-func (c *BufferedCounter) needsID() bool { return c.hasWrite() && c.write.id.IsZero() }
+func (c *BufferedCounter) needsID() bool { return c.hasWrite() && c.write.id == "" }
 
 // startWrite turns the sum into a write, and reports whether it did. It does nothing if the counter has a write.
 func (c *BufferedCounter) startWrite() bool {
@@ -295,43 +291,44 @@ func (f *flushState) send(ctx context.Context, counters []*BufferedCounter, sele
 
 // sendBatch sends a batch that is not atomic, so that a rejected write does not affect the others.
 func (f *flushState) sendBatch(ctx context.Context, batch []*BufferedCounter) {
-	ops := make([]store.Op, len(batch))
+	ops := make([]Op, len(batch))
 	fresh := make([]bool, len(batch))
 	for i, c := range batch {
 		if fresh[i] = c.needsID(); fresh[i] {
 			c.write.id = f.client.NewID()
 		}
-		ops[i] = store.Op{Kind: store.KindAdd, Name: c.name, Options: &store.Options{ID: c.write.id}}
-		ops[i].Value = c.write.amount
+		ops[i] = Op{Kind: KindAdd, Name: c.name, Value: c.write.amount, ID: c.write.id}
 	}
-	results, err := f.client.Batch(ctx, ops)
-	if err != nil {
-		f.err, f.aborted = err, true
-	}
+	results, _ := f.client.Batch(ctx, ops) // the results have the errors
 	for i, c := range batch {
-		if err != nil {
-			c.write.maybeApplied = c.write.maybeApplied || errors.Is(err, quipu.ErrUnknown)
-		} else {
-			f.settle(c, &results[i], fresh[i])
-		}
+		f.settle(c, results[i].Err, fresh[i])
 	}
+	f.aborted = !slices.ContainsFunc(results, func(r Result) bool { return r.Err == nil || isAboutWrite(r.Err) })
 }
 
-// settle keeps or removes a counter's write according to its result. fresh is true if the write's ID was new.
-func (f *flushState) settle(c *BufferedCounter, r *store.Result, fresh bool) {
+// isAboutWrite reports whether err rejects one add. Any other failure, such as a revoked token, would affect every add.
+func isAboutWrite(err error) bool {
+	rejections := []error{
+		quipu.ErrWrongKind, quipu.ErrOverflow, quipu.ErrTooManyNames, quipu.ErrIDReused, quipu.ErrIDExpired, quipu.ErrIDAhead,
+	}
+	return slices.ContainsFunc(rejections, func(rejection error) bool { return errors.Is(err, rejection) })
+}
+
+// settle keeps or removes a counter's write according to its error. fresh is true if the write's ID was new.
+func (f *flushState) settle(c *BufferedCounter, err error, fresh bool) {
 	w := &c.write
-	switch badTime := r.Code == quipu.CodeIDExpired || r.Code == quipu.CodeIDAhead; {
-	case r.Code == quipu.CodeOK:
+	ahead := errors.Is(err, quipu.ErrIDAhead)
+	switch badTime := ahead || errors.Is(err, quipu.ErrIDExpired); {
+	case err == nil:
 		*w = bufferedWrite{}
 	case badTime && !w.maybeApplied && !fresh:
-		w.id = store.RequestID{} // no attempt was applied, so the flush can continue with a new ID
-	case badTime && !w.maybeApplied, r.Code == quipu.CodeIDAhead, r.Code.Retryable():
-		w.maybeApplied = w.maybeApplied || r.Code == quipu.CodeUnknown
-		f.err = fmt.Errorf("counter %q: %w", c.name, r.Err())
+		w.id = "" // no attempt was applied, so the flush can continue with a new ID
+	case badTime && !w.maybeApplied, ahead, !isAboutWrite(err):
+		w.maybeApplied = w.maybeApplied || errors.Is(err, quipu.ErrUnknown)
+		f.err = fmt.Errorf("counter %q: %w", c.name, err)
 	default:
-		err := r.Err()
 		if w.maybeApplied {
-			err = &quipu.Error{Code: quipu.CodeUnknown, Message: "an earlier attempt may have been applied", Cause: err}
+			err = &quipu.UnknownError{ID: w.id, Cause: err}
 		}
 		f.dropped = append(f.dropped, &DroppedError{Name: c.name, Amount: w.amount, Err: err})
 		*w = bufferedWrite{}

@@ -1,20 +1,17 @@
 package client
 
 import (
-	"bytes"
+	"cmp"
 	"context"
 	"encoding/json"
-	"errors"
-	"fmt"
 	"iter"
 	"net/http"
 	"net/url"
 	"slices"
 	"time"
-	"unicode/utf8"
 
 	"github.com/quipudb/quipu/clients/go/quipu"
-	"github.com/quipudb/quipu/internal/store"
+	"github.com/quipudb/quipu/clients/go/transport"
 )
 
 // QuotaError is a denial by a quota. It matches [quipu.ErrQuotaExceeded]. The client does not retry a denial.
@@ -30,10 +27,12 @@ func (e *QuotaError) Error() string { return e.Err.Error() }
 // Unwrap returns e.Err.
 func (e *QuotaError) Unwrap() error { return e.Err }
 
-// quotaBody is the body of a consume, a reservation or a settlement.
-type quotaBody interface {
-	// isUTF8 reports whether all names are valid UTF-8. Otherwise, the encoder would silently select other quotas.
-	isUTF8() bool
+// quotaRequest is an element of POST /v1/tenants/{tenant}/quota-batch.
+type quotaRequest struct {
+	ID      string      `json:"id"`
+	Consume *admission  `json:"consume,omitzero"`
+	Reserve *admission  `json:"reserve,omitzero"`
+	Settle  *settlement `json:"settle,omitzero"`
 }
 
 type admission struct {
@@ -42,19 +41,16 @@ type admission struct {
 	TimeoutMs *int64         `json:"timeoutMs,omitzero"`
 }
 
-func newAdmission(amount quipu.Decimal, timeout time.Duration, quotas []quipu.Quota) admission {
-	body := admission{Quotas: quotas}
+func newAdmission(amount quipu.Decimal, timeout time.Duration, quotas []quipu.Quota) *admission {
+	a := &admission{Quotas: quotas}
 	if slices.ContainsFunc(quotas, func(q quipu.Quota) bool { return q.Amount == nil }) {
-		body.Amount = &amount
+		a.Amount = &amount
 	}
 	if timeout != 0 {
-		body.TimeoutMs = new(timeout.Milliseconds())
+		ms := timeout.Milliseconds()
+		a.TimeoutMs = &ms
 	}
-	return body
-}
-
-func (a admission) isUTF8() bool {
-	return !slices.ContainsFunc(a.Quotas, func(q quipu.Quota) bool { return !utf8.ValidString(q.Name) })
+	return a
 }
 
 type settlement struct {
@@ -62,41 +58,82 @@ type settlement struct {
 	Amount quipu.Decimal       `json:"amount"`
 }
 
-func (s settlement) isUTF8() bool {
-	return !slices.ContainsFunc(s.Quotas, func(q quipu.QuotaAmount) bool { return !utf8.ValidString(q.Name) })
+// texts returns the ID and the names in r.
+func (r *quotaRequest) texts() []string {
+	texts := []string{r.ID}
+	if a := cmp.Or(r.Consume, r.Reserve); a != nil {
+		for _, q := range a.Quotas {
+			texts = append(texts, q.Name)
+		}
+		return texts
+	}
+	for _, q := range r.Settle.Quotas {
+		texts = append(texts, q.Name)
+	}
+	return texts
+}
+
+type quotaResult struct {
+	Consumption quipu.Consumption `json:"consumption"`
+	Reservation quipu.Reservation `json:"reservation"`
+	Error       *struct {
+		quipu.Problem
+		Quota       quipu.QuotaStatus `json:"quota"`
+		Reservation quipu.Reservation `json:"reservation"`
+	} `json:"error"`
+}
+
+func (r *quotaResult) decode(payload []byte) error {
+	*r = quotaResult{}
+	if json.Unmarshal(payload, r) != nil {
+		return transport.Malformed(payload)
+	}
+	if r.Error == nil {
+		if r.Consumption.Quotas == nil && r.Reservation.Quotas == nil {
+			return transport.Malformed(payload)
+		}
+		return nil
+	}
+	err := r.Error.Err()
+	if err.Code == quipu.CodeQuotaExceeded {
+		return &QuotaError{Status: r.Error.Quota, Err: err}
+	}
+	r.Reservation = r.Error.Reservation
+	return err
+}
+
+func (c *Client) writeQuotas(ctx context.Context, r quotaRequest) (quotaResult, error) {
+	var result quotaResult
+	body, err := encode(r, r.texts()...)
+	if err != nil {
+		return result, err
+	}
+	b := c.sharedBatch("quota-batch", "requests")
+	b.Entries = []transport.Entry{{Body: body, IsWrite: true, ID: r.ID, Decode: result.decode}}
+	err = c.sendBatch(ctx, b)
+	return result, err
 }
 
 // Consume uses a positive amount of each quota. If it exceeds the remainder of any, Consume changes nothing, and returns
-// a [*QuotaError]. If an earlier attempt of the call may have been applied, the error also matches [quipu.ErrUnknown].
+// a [*QuotaError].
 //
-// Calls with the same id count once, even in different periods. A zero id selects a new ID, unless Config.NoIDs is set.
-func (c *Client) Consume(ctx context.Context, id store.RequestID, amount quipu.Decimal, quotas ...quipu.Quota) (quipu.Consumption, error) {
-	var out quipu.Consumption
-	r := c.newKeyedRequest(http.MethodPost, c.tenantPath("consume"), id)
-	err := c.writeQuotas(ctx, r, newAdmission(amount, 0, quotas), &out)
-	return out, err
-}
-
-// newKeyedRequest returns a request with the given ID. A zero id selects a new ID, unless Config.NoIDs is set.
-func (c *Client) newKeyedRequest(method, path string, id store.RequestID) *request {
-	if id.IsZero() && !c.config.NoIDs {
-		id = c.NewID()
-	}
-	return &request{method: method, path: path, key: id.String(), idempotent: !id.IsZero()}
+// Calls with the same id count once, even in different periods. If id is empty, the client generates one.
+func (c *Client) Consume(ctx context.Context, id string, amount quipu.Decimal, quotas ...quipu.Quota) (quipu.Consumption, error) {
+	r, err := c.writeQuotas(ctx, quotaRequest{ID: c.idOrNew(id), Consume: newAdmission(amount, 0, quotas)})
+	return r.Consumption, err
 }
 
 // Reserve holds a positive amount of each quota, until [Client.Settle] or the timeout. A zero timeout selects the server's
-// default. Reserve is denied like [Client.Consume]. The id must be unique in the tenant, such as c.NewID().String().
+// default. Reserve is denied like [Client.Consume]. The id must be unique in the tenant. If it is empty, the client
+// generates one.
 //
 // A retry with the same id succeeds only while the reservation is open. Later, Reserve returns the reservation together
 // with an error that matches [quipu.ErrReservationClosed].
 func (c *Client) Reserve(
 	ctx context.Context, id string, amount quipu.Decimal, timeout time.Duration, quotas ...quipu.Quota,
 ) (quipu.Reservation, error) {
-	var out quipu.Reservation
-	r := &request{method: http.MethodPut, path: c.tenantPath("reservations", id), idempotent: true, deduplicated: true}
-	err := c.writeQuotas(ctx, r, newAdmission(amount, timeout, quotas), &out)
-	return out, err
+	r, err := c.writeQuotas(ctx, quotaRequest{ID: c.idOrNew(id), Reserve: newAdmission(amount, timeout, quotas)})
+	return r.Reservation, err
 }
 
 // Settle ends a reservation, and counts the real amount in the periods in which it was made. The amount may exceed the
@@ -108,101 +145,55 @@ func (c *Client) Reserve(
 // A retry changes nothing. If the reservation was settled with another amount, Settle returns it together with an error that
 // matches [quipu.ErrReservationClosed]. For an unknown or forgotten id, the error matches [quipu.ErrNoReservation].
 func (c *Client) Settle(ctx context.Context, id string, amount quipu.Decimal, quotas ...quipu.QuotaAmount) (quipu.Reservation, error) {
-	var out quipu.Reservation
-	r := &request{method: http.MethodPost, path: c.tenantPath("reservations", id, "settle"), idempotent: true, deduplicated: true}
-	err := c.writeQuotas(ctx, r, settlement{quotas, amount}, &out)
-	return out, err
+	r, err := c.writeQuotas(ctx, quotaRequest{ID: id, Settle: &settlement{quotas, amount}})
+	return r.Reservation, err
 }
-
-// writeQuotas sends r with the given body. response is a *Consumption or a *Reservation.
-func (c *Client) writeQuotas(ctx context.Context, r *request, body quotaBody, response any) (err error) {
-	if !body.isUTF8() {
-		return quipu.Invalid("name", "is not valid UTF-8")
-	}
-	if r.body, err = json.Marshal(body); err != nil {
-		return quipu.Invalid("request", "cannot be encoded: %v", err)
-	}
-	r.handleResponse = func(status int, payload []byte, _ bool) error {
-		if status == http.StatusOK && !hasQuotas(payload) { // such as a proxy's response, which must not pass for an admission
-			return statusError(status, nil, fmt.Errorf("decode response: %.*q has no quotas", maxQuotedBytes, payload))
-		}
-		return withQuotaDetails(decodeResponse(r.path, status, payload, response), payload, response)
-	}
-	return c.send(ctx, r)
-}
-
-// withQuotaDetails adds the quota in the error response payload to a denial. It decodes a closed reservation into reservation.
-func withQuotaDetails(err error, payload []byte, reservation any) error {
-	// The errors hold even if their details cannot be decoded.
-	switch {
-	case errors.Is(err, quipu.ErrQuotaExceeded):
-		denial := &QuotaError{Err: err}
-		_ = json.Unmarshal(payload, &struct{ Quota any }{&denial.Status})
-		return denial
-	case errors.Is(err, quipu.ErrReservationClosed):
-		_ = json.Unmarshal(payload, &struct{ Reservation any }{reservation})
-	}
-	return err
-}
-
-func hasQuotas(payload []byte) bool { return bytes.Contains(payload, []byte(`"quotas":`)) }
 
 // SetQuotaUsage sets the usage of a quota's current period, and leaves its reservations open. It needs an admin token. Unless
 // [Client.Quotas] lists the quota, the error matches [quipu.ErrNoQuota]. id is as for [Client.Consume].
 //
 // If ifUsed is not nil and the usage has another value, nothing changes and the error matches [quipu.ErrPrecondition].
 func (c *Client) SetQuotaUsage(
-	ctx context.Context, id store.RequestID, name, step string, used quipu.Decimal, ifUsed *quipu.Decimal,
+	ctx context.Context, id, name, step string, used quipu.Decimal, ifUsed *quipu.Decimal,
 ) (quipu.QuotaStatus, error) {
 	var status quipu.QuotaStatus
 	fields := map[string]any{"used": used}
 	if ifUsed != nil {
 		fields["ifUsed"] = *ifUsed
 	}
-	body, err := json.Marshal(fields)
-	if err != nil {
-		return status, quipu.Invalid("used", "cannot be encoded: %v", err)
-	}
-	err = c.correctQuota(ctx, http.MethodPut, id, quipu.Quota{Name: name, Step: step}, body, &status)
+	err := c.correctQuota(ctx, http.MethodPut, id, quipu.Quota{Name: name, Step: step}, fields, &status)
 	return status, err
 }
 
 // DeleteQuota deletes a quota with its usage, and reports whether it existed. It needs an admin token. While the quota has an
 // open reservation, the error matches [quipu.ErrReservationOpen]. id is as for [Client.Consume].
-func (c *Client) DeleteQuota(ctx context.Context, id store.RequestID, name, step string) (existed bool, err error) {
+func (c *Client) DeleteQuota(ctx context.Context, id, name, step string) (existed bool, err error) {
 	var response struct{ Deleted bool }
 	err = c.correctQuota(ctx, http.MethodDelete, id, quipu.Quota{Name: name, Step: step}, nil, &response)
 	return response.Deleted, err
 }
 
-func (c *Client) correctQuota(ctx context.Context, method string, id store.RequestID, q quipu.Quota, body []byte, response any) error {
+func (c *Client) correctQuota(ctx context.Context, method, id string, q quipu.Quota, body, response any) error {
 	if err := quipu.ValidateName(q.Name); err != nil {
 		return err
 	}
-	r := c.newKeyedRequest(method, c.tenantPath("quotas", q.Name)+"?step="+url.QueryEscape(q.Step), id)
-	r.body = body
-	r.handleResponse = func(status int, payload []byte, _ bool) error {
-		return decodeResponse(r.path, status, payload, response)
-	}
-	return c.send(ctx, r)
+	r := transport.Request{Method: method, Path: c.tenantPath("quotas", q.Name), ID: c.idOrNew(id)}
+	r.Query = url.Values{"step": {q.Step}}
+	return c.do(ctx, r, body, response)
 }
 
 // CheckQuota returns the status of the current period. It changes nothing. Like the other reads of quotas and reservations,
 // it is never a stale read.
 func (c *Client) CheckQuota(ctx context.Context, q quipu.Quota) (quipu.QuotaStatus, error) {
 	var status quipu.QuotaStatus
-	limit, err := q.Limit.MarshalText()
-	if err != nil {
-		return status, err
-	}
 	if err := quipu.ValidateName(q.Name); err != nil {
 		return status, err
 	}
-	query := url.Values{"step": {q.Step}, "limit": {string(limit)}}
+	query := url.Values{"step": {q.Step}, "limit": {q.Limit.String()}}
 	if q.StartDate != "" {
 		query.Set("startDate", q.StartDate)
 	}
-	err = c.getJSON(ctx, c.tenantPath("quotas", q.Name), query, &status)
+	err := c.do(ctx, get(c.tenantPath("quotas", q.Name), query), nil, &status)
 	return status, err
 }
 
@@ -219,17 +210,17 @@ func (c *Client) QuotasNearLimit(ctx context.Context, prefix string, minShare qu
 	if minShare.Sign() != 0 {
 		query.Set("minShare", minShare.String())
 	}
-	return paginate[quipu.QuotaStatus](ctx, c, c.tenantPath("quotas"), query, "quotas")
+	return paginate[quipu.QuotaStatus](ctx, c, get(c.tenantPath("quotas"), query), "quotas")
 }
 
 // Reservation returns a reservation in any state, or an error that matches [quipu.ErrNoReservation].
 func (c *Client) Reservation(ctx context.Context, id string) (quipu.Reservation, error) {
 	var out quipu.Reservation
-	err := c.getJSON(ctx, c.tenantPath("reservations", id), nil, &out)
+	err := c.do(ctx, get(c.tenantPath("reservations", id), nil), nil, &out)
 	return out, err
 }
 
 // Reservations is like [Client.Quotas] for the open reservations whose IDs start with prefix.
 func (c *Client) Reservations(ctx context.Context, prefix string) iter.Seq2[quipu.OpenReservation, error] {
-	return paginate[quipu.OpenReservation](ctx, c, c.tenantPath("reservations"), url.Values{"prefix": {prefix}}, "reservations")
+	return paginate[quipu.OpenReservation](ctx, c, get(c.tenantPath("reservations"), url.Values{"prefix": {prefix}}), "reservations")
 }

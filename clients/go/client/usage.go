@@ -2,77 +2,15 @@ package client
 
 import (
 	"context"
-	"encoding/json"
-	"fmt"
 	"iter"
 	"net/http"
 	"net/url"
-	"slices"
 	"strconv"
 	"strings"
-	"unicode/utf8"
 
 	"github.com/quipudb/quipu/clients/go/quipu"
+	"github.com/quipudb/quipu/clients/go/transport"
 )
-
-// SendEvents counts up to [MaxBatchOps] events, each at most once, and returns one result per event. A rejected event
-// is not an error, so the caller must check the results. If any event is malformed, none is counted and the error
-// matches [quipu.ErrInvalid]. After [quipu.ErrUnknown], it is safe to send events with the same IDs again.
-func (c *Client) SendEvents(ctx context.Context, events ...quipu.Event) ([]quipu.EventResult, error) {
-	if len(events) == 0 {
-		return nil, nil
-	}
-	events = slices.Clone(events)
-	for i := range events {
-		if events[i].ID == "" {
-			events[i].ID = c.NewID().String()
-		}
-		if !isUTF8(&events[i]) { // encoding/json would replace the invalid bytes, and could make two IDs equal
-			return nil, quipu.Invalid(fmt.Sprintf("events/%d", i), "has text that is not valid UTF-8")
-		}
-		events[i].Time = events[i].Time.UTC() // RFC 3339 cannot express every offset
-	}
-	var response struct{ Results []quipu.EventResult }
-	maybeApplied, err := c.sendJSON(ctx, http.MethodPost, c.tenantPath("events"), map[string]any{"events": events}, &response)
-	if err != nil {
-		return nil, err
-	}
-	if len(response.Results) != len(events) {
-		message := fmt.Sprintf("the response has %d results for %d events", len(response.Results), len(events))
-		return nil, &quipu.Error{Code: quipu.CodeUnknown, Message: message}
-	}
-	for i := range response.Results {
-		// These reasons also hold for a delayed attempt, whenever it arrives.
-		final := []string{"conflict", "closed"}
-		if r := &response.Results[i]; maybeApplied && r.Status == quipu.EventRejected && !slices.Contains(final, r.Reason) {
-			r.Status = quipu.EventUnknown
-		}
-	}
-	return response.Results, nil
-}
-
-func isUTF8(e *quipu.Event) bool {
-	for _, value := range e.Labels {
-		if !utf8.ValidString(value) {
-			return false
-		}
-	}
-	return utf8.ValidString(e.ID) && utf8.ValidString(e.Name) && utf8.ValidString(e.Subject) && utf8.ValidString(e.Item)
-}
-
-// sendJSON sends a write that is safe to repeat. maybeApplied is true if an earlier attempt has an unknown outcome.
-func (c *Client) sendJSON(ctx context.Context, method, path string, body, response any) (maybeApplied bool, err error) {
-	encoded, err := json.Marshal(body)
-	if err != nil {
-		return false, quipu.Invalid("request", "cannot be encoded: %v", err)
-	}
-	err = c.send(ctx, &request{method: method, path: path, body: encoded, idempotent: true, deduplicated: true,
-		handleResponse: func(status int, payload []byte, earlier bool) error {
-			maybeApplied = earlier
-			return decodeResponse(path, status, payload, response)
-		}})
-	return maybeApplied, err
-}
 
 // UsageQuery selects the rows of a usage report.
 type UsageQuery struct {
@@ -130,7 +68,7 @@ func (c *Client) Usage(ctx context.Context, q UsageQuery) (quipu.Usage, error) {
 	rows, closed := []quipu.UsageRow{}, true
 	for query := q.values(); ; {
 		var page quipu.Usage
-		if err := c.getJSON(ctx, c.tenantPath("usage"), query, &page); err != nil {
+		if err := c.do(ctx, get(c.tenantPath("usage"), query), nil, &page); err != nil {
 			return quipu.Usage{}, err
 		}
 		closed = closed && page.Closed
@@ -148,7 +86,7 @@ func (c *Client) Usage(ctx context.Context, q UsageQuery) (quipu.Usage, error) {
 // It is idempotent, and cannot be undone. If a later time is already closed, the error matches [quipu.ErrPrecondition].
 func (c *Client) CloseUsage(ctx context.Context, before string) (quipu.Calendar, error) {
 	var calendar quipu.Calendar
-	_, err := c.sendJSON(ctx, http.MethodPut, c.tenantPath("usage", "closed"), map[string]string{"before": before}, &calendar)
+	err := c.do(ctx, put(c.tenantPath("usage", "closed")), map[string]string{"before": before}, &calendar)
 	return calendar, err
 }
 
@@ -158,21 +96,19 @@ func (c *Client) EraseSubject(ctx context.Context, subject string) error {
 	if subject == "" {
 		return quipu.Invalid("subject", "is empty")
 	}
-	return c.send(ctx, &request{
-		method: http.MethodDelete, path: c.tenantPath("subjects", subject), idempotent: true, deduplicated: true, handleResponse: expectOK,
-	})
+	return c.do(ctx, transport.Request{Method: http.MethodDelete, Path: c.tenantPath("subjects", subject)}, nil, nil)
 }
 
 // UsageNames iterates over the names that have history and start with prefix, fetching pages as needed. It stops after
 // the first error.
 func (c *Client) UsageNames(ctx context.Context, prefix string) iter.Seq2[quipu.UsageName, error] {
-	return paginate[quipu.UsageName](ctx, c, c.tenantPath("usage", "names"), url.Values{"prefix": {prefix}}, "names")
+	return paginate[quipu.UsageName](ctx, c, get(c.tenantPath("usage", "names"), url.Values{"prefix": {prefix}}), "names")
 }
 
 // TimeZone returns the tenant's time zone. It changes nothing.
 func (c *Client) TimeZone(ctx context.Context) (quipu.Calendar, error) {
 	var calendar quipu.Calendar
-	err := c.getJSON(ctx, c.tenantPath("time-zone"), nil, &calendar)
+	err := c.do(ctx, get(c.tenantPath("time-zone"), nil), nil, &calendar)
 	return calendar, err
 }
 
@@ -180,6 +116,6 @@ func (c *Client) TimeZone(ctx context.Context) (quipu.Calendar, error) {
 // the tenant already has another time zone, the error matches [quipu.ErrPrecondition].
 func (c *Client) SetTimeZone(ctx context.Context, name string) (quipu.Calendar, error) {
 	var calendar quipu.Calendar
-	_, err := c.sendJSON(ctx, http.MethodPut, c.tenantPath("time-zone"), map[string]string{"timeZone": name}, &calendar)
+	err := c.do(ctx, put(c.tenantPath("time-zone")), map[string]string{"timeZone": name}, &calendar)
 	return calendar, err
 }

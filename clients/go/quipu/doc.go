@@ -6,9 +6,9 @@
 // items, and has an exact count. A hash maps strings, called fields, to numbers. Each name has a
 // revision, which increases whenever the name is modified.
 //
-// An [Op] is one operation on a name, and it produces a [Result]. Every result has one of three
-// outcomes: applied, not applied, or unknown (see [Outcome]). An [Error] reports the outcome and
-// whether a retry can succeed. A write with a [RequestID] takes effect at most once, however often it
+// Every write has one of three outcomes:
+// applied, not applied, or unknown (see [Outcome]). An [Error] reports the outcome and
+// whether a retry can succeed. A write with a request ID takes effect at most once, however often it
 // is retried within the retention period (24 hours by default).
 //
 // Expiry times and the ages of request IDs use log time, the cluster's replicated clock.

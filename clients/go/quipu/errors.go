@@ -1,5 +1,11 @@
 package quipu
 
+import (
+	"context"
+	"errors"
+	"fmt"
+)
+
 // Outcome reports whether an operation took effect.
 type Outcome uint8
 
@@ -223,6 +229,32 @@ func (e *Error) Outcome() Outcome { return e.Code.Outcome() }
 
 // Retryable reports whether the failure is temporary. See [Code.Retryable].
 func (e *Error) Retryable() bool { return e.Code.Retryable() }
+
+// UnknownError reports that a client's write may have been applied, or may still be applied. Repeating the write with the
+// same ID is safe. It matches [ErrUnknown], and the error of a context that ended the call.
+type UnknownError struct {
+	// ID is the write's request ID, event ID or reservation ID, if it has one.
+	ID string
+	// Cause is the failure of the last attempt. [errors.Is] and [errors.As] do not reach it, because a rejection of that
+	// attempt says nothing about the earlier ones.
+	Cause error
+}
+
+// Error returns a message with the ID and the cause.
+func (e *UnknownError) Error() string {
+	if e.ID == "" {
+		return fmt.Sprintf("the outcome is unknown: %v", e.Cause)
+	}
+	return fmt.Sprintf("the outcome is unknown: retry with the same ID, %s: %v", e.ID, e.Cause)
+}
+
+// Unwrap returns [ErrUnknown].
+func (e *UnknownError) Unwrap() error { return ErrUnknown }
+
+// Is reports whether target is the error of a context that ended the call.
+func (e *UnknownError) Is(target error) bool {
+	return (target == context.Canceled || target == context.DeadlineExceeded) && errors.Is(e.Cause, target)
+}
 
 // Sentinel errors for use with [errors.Is], one for each failure [Code].
 var (

@@ -1,6 +1,9 @@
 package quipu
 
-import "strconv"
+import (
+	"strconv"
+	"strings"
+)
 
 // ProblemPrefix starts the type of every [Problem]. The rest is the name of a Code, or identifies a failure that has no code.
 const (
@@ -23,6 +26,24 @@ type Problem struct {
 	Revision *uint64  `json:"revision,omitempty"`
 
 	Backup string `json:"backup,omitempty" doc:"The ID of a backup that is newer than the data."`
+}
+
+// Err returns p as an error. An unrecognized type has the code [CodeUnknown], which is the safe assumption.
+func (p *Problem) Err() *Error {
+	e := &Error{Code: CodeUnknown, Message: p.Detail, Field: p.Field}
+	switch p.Type {
+	case ProblemNotFound:
+		return Invalid("path", "was not found: %s", p.Detail)
+	case ProblemRejected:
+		e.Code = CodeInvalid
+	}
+	name, isOurs := strings.CutPrefix(p.Type, ProblemPrefix)
+	for code, t := range codeTexts {
+		if isOurs && t.name == name && code != CodeOK {
+			e.Code = code
+		}
+	}
+	return e
 }
 
 // StatusCode is an HTTP status code. It is encoded as a JSON number even with ?int64=string.

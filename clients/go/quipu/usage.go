@@ -29,8 +29,6 @@ const (
 	EventDuplicate EventStatus = "duplicate"
 	// EventRejected means that the call did not count the event.
 	EventRejected EventStatus = "rejected"
-	// EventUnknown means that a retry of the event was rejected, but an earlier attempt may still count it.
-	EventUnknown EventStatus = "unknown"
 )
 
 // EventResult is the result of one event. The reason "conflict" means that the ID belongs to an event with different content.

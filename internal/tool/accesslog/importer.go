@@ -11,7 +11,7 @@ import (
 	"github.com/quipudb/quipu/clients/go/client"
 	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/metering"
-	"github.com/quipudb/quipu/internal/store"
+	"github.com/quipudb/quipu/internal/tool/admin"
 )
 
 // Config configures an import.
@@ -264,7 +264,7 @@ func (im *importer) commit(ctx context.Context, records []record) error {
 
 	marks := s.newMarks(im.head, records[:n])
 	if c != nil {
-		results, err := c.WithHidden().Atomic(ctx, b.appendTo(append(s.advance(last, marks), calendar.check)))
+		results, err := admin.WithHidden(c).Atomic(ctx, b.appendTo(append(s.advance(last, marks), calendar.check)))
 		if errors.Is(err, quipu.ErrUnknown) {
 			im.unknown = b
 		}
@@ -287,7 +287,7 @@ type calendar struct {
 	metering.Calendar
 	retention metering.Config
 	// check replaces Calendar.Watch. It fails if the calendar has changed since the read.
-	check store.Op
+	check client.Op
 }
 
 // fixCalendar returns the calendar of c's tenant, after fixing its time zone. c is nil in a dry run.
@@ -296,8 +296,8 @@ func fixCalendar(ctx context.Context, c *client.Client) (*calendar, error) {
 		return &calendar{Calendar: metering.Calendar{Tenant: quipu.DefaultTenant, Location: time.UTC}}, nil
 	}
 	// The revision is read first, so that the check also covers the read of the calendar.
-	check := store.Op{Kind: store.KindGetField, Name: metering.CalendarHash, Member: metering.ZoneField}
-	hash, err := c.WithHidden().Do(ctx, check)
+	check := client.Op{Kind: client.KindGetField, Name: metering.CalendarHash, Member: metering.ZoneField}
+	hash, err := admin.WithHidden(c).Do(ctx, check)
 	var stored quipu.Calendar
 	if err == nil {
 		stored, err = c.TimeZone(ctx)
@@ -310,7 +310,7 @@ func fixCalendar(ctx context.Context, c *client.Client) (*calendar, error) {
 	if err != nil {
 		return nil, fmt.Errorf("get the tenant's time zone: %w", err)
 	}
-	check.Options = &store.Options{If: store.Precondition{Kind: store.IfRevision, Revision: hash.Revision}}
+	check.IfRevision = &hash.Revision
 	zone, err := metering.LoadZone(stored.TimeZone)
 	return &calendar{
 		Calendar: metering.Calendar{Tenant: c.Tenant(), Now: stored.Now, Location: zone, ClosedBefore: stored.ClosedBefore},

@@ -13,7 +13,6 @@ import (
 
 	"github.com/quipudb/quipu/clients/go/client"
 	"github.com/quipudb/quipu/clients/go/quipu"
-	"github.com/quipudb/quipu/internal/store"
 )
 
 // A log is identified only by its content, because names, inodes and compression all change. The server
@@ -78,9 +77,9 @@ func loadSource(ctx context.Context, c *client.Client, id string) (*source, erro
 	if c == nil {
 		return s, nil
 	}
-	results, err := c.Atomic(ctx, []store.Op{
-		{Kind: store.KindGet, Name: s.name("offset")},
-		{Kind: store.KindGet, Name: s.name("check")},
+	results, err := c.Atomic(ctx, []client.Op{
+		{Kind: client.KindGet, Name: s.name("offset")},
+		{Kind: client.KindGet, Name: s.name("check")},
 	})
 	if err != nil {
 		return nil, fmt.Errorf("read import position: %w", err)
@@ -188,17 +187,13 @@ func (s *source) mismatch(r *record) error {
 
 // advance returns the operations that move the position to the end of a record. The first is the
 // compare-and-swap.
-func (s *source) advance(last *record, marks []string) []store.Op {
-	opts := &store.Options{If: store.Precondition{Kind: store.IfRevision, Revision: s.revision}}
-	if s.revision == 0 {
-		opts.If = store.Precondition{Kind: store.IfAbsent}
-	}
-	ops := []store.Op{
-		{Kind: store.KindSet, Name: s.name("offset"), Value: quipu.Int(last.end()), Options: opts},
-		{Kind: store.KindSet, Name: s.name("check"), Value: quipu.Int(int64(last.sum))},
+func (s *source) advance(last *record, marks []string) []client.Op {
+	ops := []client.Op{
+		{Kind: client.KindSet, Name: s.name("offset"), Value: quipu.Int(last.end()), IfRevision: new(s.revision)},
+		{Kind: client.KindSet, Name: s.name("check"), Value: quipu.Int(int64(last.sum))},
 	}
 	for _, item := range marks {
-		ops = append(ops, store.Op{Kind: store.KindAddItem, Name: s.name("marks"), Member: item})
+		ops = append(ops, client.Op{Kind: client.KindAddItem, Name: s.name("marks"), Member: item})
 	}
 	return ops
 }

@@ -6,6 +6,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/quipudb/quipu/clients/go/client"
 	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/metering"
@@ -79,7 +80,7 @@ type tally struct {
 }
 
 // newTally returns an empty tally for a batch that also holds the operations in position.
-func newTally(cfg *Config, c *calendar, position []store.Op, paths map[string]struct{}) *tally {
+func newTally(cfg *Config, c *calendar, position []client.Op, paths map[string]struct{}) *tally {
 	t := &tally{
 		ops: metering.NewTally(&c.Calendar, &c.retention), zone: cmp.Or(cfg.LogTimeZone, c.Location), closedBefore: c.ClosedBefore,
 		paths: paths, maxPaths: cfg.MaxPaths,
@@ -154,7 +155,7 @@ func (t *tally) pathCounter(path string) string {
 }
 
 // appendTo appends the tally's operations to ops. It must be called at most once.
-func (t *tally) appendTo(ops []store.Op) []store.Op {
+func (t *tally) appendTo(ops []client.Op) []client.Op {
 	add := func(name string, n int64) {
 		if n > 0 {
 			t.ops.Add(name, quipu.Int(n))
@@ -166,5 +167,17 @@ func (t *tally) appendTo(ops []store.Op) []store.Op {
 	add(nameUnparsed, t.totals.Unparsed)
 	add(nameUndated, t.totals.Undated)
 	add(nameClosed, t.totals.Closed)
-	return append(ops, t.ops.Ops()...)
+	for _, op := range t.ops.Ops() {
+		ops = append(ops, clientOp(&op))
+	}
+	return ops
+}
+
+// clientOp converts an operation of a metering.Tally, whose only option is an absolute expiry.
+func clientOp(op *store.Op) client.Op {
+	converted := client.Op{Kind: client.Kind(op.Kind.String()), Name: op.Name, Member: op.Member, Value: op.Value}
+	if op.Options != nil {
+		converted.ExpireAtMs = op.Options.Expiry.Ms
+	}
+	return converted
 }

@@ -16,7 +16,6 @@ import (
 	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/api/httpapi"
 	"github.com/quipudb/quipu/internal/pool"
-	"github.com/quipudb/quipu/internal/store"
 	"github.com/quipudb/quipu/internal/supervisor"
 	"github.com/quipudb/quipu/internal/testutil/memstore"
 	"github.com/quipudb/quipu/internal/testutil/poll"
@@ -50,7 +49,7 @@ func startServerAndClient(t *testing.T) *client.Client {
 func TestCheck(t *testing.T) {
 	for name, c := range map[string]struct {
 		clientOnly func(*tenant) // records writes that the server never applies
-		serverOnly store.Op      // is applied without being recorded
+		serverOnly client.Op     // is applied without being recorded
 		want       string
 	}{
 		"exact":           {},
@@ -64,19 +63,19 @@ func TestCheck(t *testing.T) {
 			want:       "visitor-00000 of blog was acknowledged but is missing",
 		},
 		"duplicated add": {
-			serverOnly: store.Op{Kind: store.KindAdd, Name: "hits/0", Value: quipu.Int(1)},
+			serverOnly: client.Op{Kind: client.KindAdd, Name: "hits/0", Value: quipu.Int(1)},
 			want:       "hits/0 of blog is 2, with 1 sent and 1 acknowledged",
 		},
 		"unsent item": {
-			serverOnly: store.Op{Kind: store.KindAddItem, Name: setName, Member: "visitor-00002"},
+			serverOnly: client.Op{Kind: client.KindAddItem, Name: setName, Member: "visitor-00002"},
 			want:       "visitor-00002 of blog was never sent",
 		},
 		"item outside the workload": {
-			serverOnly: store.Op{Kind: store.KindAddItem, Name: setName, Member: "x"},
+			serverOnly: client.Op{Kind: client.KindAddItem, Name: setName, Member: "x"},
 			want:       "x of blog was never sent",
 		},
 		"counter outside the workload": {
-			serverOnly: store.Op{Kind: store.KindAdd, Name: "x", Value: quipu.Int(1)},
+			serverOnly: client.Op{Kind: client.KindAdd, Name: "x", Value: quipu.Int(1)},
 			want:       "x of blog was never sent",
 		},
 	} {
@@ -86,13 +85,13 @@ func TestCheck(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			send := func(op store.Op) error {
+			send := func(op client.Op) error {
 				_, err := blog.writer.Do(t.Context(), op)
 				return err
 			}
 			for _, err := range []error{
-				blog.track(&blog.adds[0], func() error { return send(store.Op{Kind: store.KindAdd, Name: counterName(0), Value: quipu.Int(1)}) }),
-				blog.track(&blog.items[1], func() error { return send(store.Op{Kind: store.KindAddItem, Name: setName, Member: itemName(1)}) }),
+				blog.track(&blog.adds[0], func() error { return send(client.Op{Kind: client.KindAdd, Name: counterName(0), Value: quipu.Int(1)}) }),
+				blog.track(&blog.items[1], func() error { return send(client.Op{Kind: client.KindAddItem, Name: setName, Member: itemName(1)}) }),
 			} {
 				if err != nil {
 					t.Fatal(err)

@@ -10,7 +10,6 @@ import (
 	"github.com/quipudb/quipu/internal/api/httpapi"
 	"github.com/quipudb/quipu/internal/auth"
 	"github.com/quipudb/quipu/internal/auth/authtest"
-	"github.com/quipudb/quipu/internal/store"
 )
 
 // withToken returns a client that reaches the cluster's data with a token for the tenants t and
@@ -52,6 +51,6 @@ func TestTokenForSomeTenants(t *testing.T) {
 		if _, err := Run(t.Context(), test.cfg); err != nil {
 			t.Errorf("%s, with the tenants listed: %v", name, err)
 		}
-		test.hidden.mustDo(store.Op{Kind: store.KindDelete, Tenant: "hidden", Name: "a"})
+		test.hidden.mustDo(client.Op{Kind: client.KindDelete, Tenant: "hidden", Name: "a"})
 	}
 }

@@ -91,19 +91,19 @@ func (m *migration) visitCollection(ctx context.Context, c *collection, source, 
 
 // copyMember writes the difference between two members, either of which may be nil.
 func (m *migration) copyMember(ctx context.Context, c *collection, name string, source, target *entry) error {
-	op := store.Op{Kind: store.KindAddItem, Tenant: m.tenant, Name: name, Member: nameOf(source, target)}
+	op := client.Op{Kind: client.KindAddItem, Tenant: m.tenant, Name: name, Member: nameOf(source, target)}
 	switch {
 	case c.kind == store.KindHash && source == nil:
-		op.Kind = store.KindRemoveField
+		op.Kind = client.KindRemoveField
 		return m.writer.putGuarded(ctx, op)
 	case c.kind == store.KindHash && target != nil:
-		op.Kind, op.Value = store.KindSetField, source.value
+		op.Kind, op.Value = client.KindSetField, source.value
 		return m.writer.putGuarded(ctx, op)
 	case c.kind == store.KindHash:
-		op.Kind, op.Options = store.KindSetField, &store.Options{If: store.Precondition{Kind: store.IfItemAbsent}}
-		op.Value = source.value
+		op.Kind, op.Value = client.KindSetField, source.value
+		op.IfNew = true
 	case source == nil:
-		op.Kind = store.KindRemoveItem
+		op.Kind = client.KindRemoveItem
 	}
 	return m.writer.put(ctx, op)
 }
@@ -130,7 +130,8 @@ func (m *migration) visitTTL(ctx context.Context, c *collection, source, target 
 	switch {
 	case m.phase == Copying && maySetTTL:
 		// The members must be written first, because only an existing name can be given a TTL.
-		op := store.Op{Kind: store.KindExpire, Tenant: m.tenant, Name: source.name, Options: expiryOptions(source, target)}
+		op := client.Op{Kind: client.KindExpire, Tenant: m.tenant, Name: source.name}
+		copyExpiry(&op, source, target)
 		return m.writer.putGuarded(ctx, op)
 	case m.phase == Copying, m.phase == Checking && maySetTTL:
 		return nil

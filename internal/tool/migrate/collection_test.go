@@ -10,7 +10,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/quipudb/quipu/internal/store"
+	"github.com/quipudb/quipu/clients/go/client"
 )
 
 // mustMirror migrates with Mirror. It returns the number of writes, and the number of requests to both clusters.
@@ -33,7 +33,7 @@ func TestManySmallCollections(t *testing.T) {
 	const n = 300
 	from, to := newEmbedded(t), newTableStore(t)
 	for run, value := range []int64{1, 2, 2} {
-		var ops []store.Op
+		var ops []client.Op
 		for i := range n {
 			hash := fmt.Sprint(hidden, "h/", i)
 			ops = append(ops, setField("t", hash, "f", value), setField("t", hash, "g", value),
@@ -53,18 +53,18 @@ func TestMirrorLargeHash(t *testing.T) {
 	for name, newTarget := range targets {
 		t.Run(name, func(t *testing.T) {
 			const hash = hidden + "ids"
-			setFields := func(n int, value int64) (ops []store.Op) {
+			setFields := func(n int, value int64) (ops []client.Op) {
 				for i := range n {
 					ops = append(ops, setField("t", hash, fmt.Sprint(i), value))
 				}
 				return ops
 			}
 			from, to := newEmbedded(t), newTarget(t)
-			for i, changes := range [][]store.Op{
+			for i, changes := range [][]client.Op{
 				setFields(3*batchOps, 1),
 				nil,
 				setFields(1, 2),
-				{{Kind: store.KindRemoveField, Tenant: "t", Name: hash, Member: "500"}},
+				{{Kind: client.KindRemoveField, Tenant: "t", Name: hash, Member: "500"}},
 				append(setFields(batchOps+1, 3), setField("t", hash, "10 new", 1)),
 			} {
 				changes = append(changes, expire("t", hash, time.Hour+time.Duration(i)*time.Second))

@@ -11,7 +11,7 @@ import (
 	"github.com/quipudb/quipu/clients/go/client"
 	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/metering/scrape"
-	"github.com/quipudb/quipu/internal/store"
+	"github.com/quipudb/quipu/internal/tool/admin"
 )
 
 // entry is one element of a listing: a tenant, counter, item set, hash, item or field. A nil *entry means
@@ -88,17 +88,16 @@ func (e *entry) expiresSoon() bool {
 	return e.ttlMs != 0 && e.ttlMs <= ttlToleranceMs
 }
 
-// expiryOptions returns the options that give target the TTL of source, or nil if neither has a TTL.
-func expiryOptions(source, target *entry) *store.Options {
+// copyExpiry makes op give target the TTL of source.
+func copyExpiry(op *client.Op, source, target *entry) {
 	switch {
 	case source.expireAtMs != 0:
-		return &store.Options{Expiry: store.Expiry{Mode: store.ExpirySet, Absolute: true, Ms: source.expireAtMs}}
+		op.ExpireAtMs = source.expireAtMs
 	case source.ttlMs != 0:
-		return &store.Options{Expiry: store.Expiry{Mode: store.ExpirySet, Ms: source.ttlMs}}
+		op.TTLMs = source.ttlMs
 	case target != nil && target.ttlMs != 0:
-		return &store.Options{Expiry: store.Expiry{Mode: store.ExpiryRemove}}
+		op.Expiry = client.ExpiryRemove
 	}
-	return nil
 }
 
 // listing yields entries in ascending order of name.
@@ -117,7 +116,7 @@ func listCounters(ctx context.Context, c *client.Client) listing {
 }
 
 func listSets(ctx context.Context, c *client.Client) listing {
-	return prepareHidden(toListing(c.SetsWithItems(ctx), func(s quipu.ItemSet) entry {
+	return prepareHidden(toListing(admin.SetsWithItems(ctx, c), func(s quipu.ItemSet) entry {
 		e := entry{name: s.Name, value: quipu.Int(s.Count), ttlMs: s.TTLMs, revision: s.Revision, expireAtMs: s.ExpireAtMs}
 		for _, item := range s.Items {
 			e.members = append(e.members, itemEntry(item))
@@ -127,7 +126,7 @@ func listSets(ctx context.Context, c *client.Client) listing {
 }
 
 func listHashes(ctx context.Context, c *client.Client) listing {
-	return prepareHidden(toListing(c.HashesWithFields(ctx), func(h quipu.Hash) entry {
+	return prepareHidden(toListing(admin.HashesWithFields(ctx, c), func(h quipu.Hash) entry {
 		e := entry{name: h.Name, value: quipu.Int(h.Count), ttlMs: h.TTLMs, revision: h.Revision, expireAtMs: h.ExpireAtMs}
 		for _, field := range h.Fields {
 			e.members = append(e.members, fieldEntry(field))

@@ -17,14 +17,13 @@ import (
 	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/metering/scrape"
 	"github.com/quipudb/quipu/internal/naming"
-	"github.com/quipudb/quipu/internal/store"
 	"github.com/quipudb/quipu/internal/testutil/poll"
 )
 
 const hidden = naming.HiddenPrefix
 
 // withFraction returns op with a quarter added to its value.
-func withFraction(op store.Op) store.Op {
+func withFraction(op client.Op) client.Op {
 	op.Value = quipu.NewDecimal(op.Value.Floor(), quipu.FractionScale/4)
 	return op
 }
@@ -44,7 +43,7 @@ func TestHiddenNames(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			from, to := newEmbedded(t), newTarget(t)
 			longest := hidden + strings.Repeat("<", naming.MaxHiddenBytes-1)
-			ops := []store.Op{withFraction(setCounter("t", "a", -1)), addItem("only", longest, "i")}
+			ops := []client.Op{withFraction(setCounter("t", "a", -1)), addItem("only", longest, "i")}
 			const n = batchOps + 10
 			for i := range n {
 				set := fmt.Sprint(hidden, "b/", i)
@@ -52,7 +51,7 @@ func TestHiddenNames(t *testing.T) {
 					addItem("t", set, "i"), expire("t", set, time.Hour))
 			}
 			from.mustDo(ops...)
-			reqs := &requests{ops: []store.Op{withFraction(addWithID("only", hidden+"q/x", 1, from.NewID()))}}
+			reqs := &requests{ops: []client.Op{withFraction(addWithID("only", hidden+"q/x", 1, from.NewID()))}}
 			reqs.results = from.runBatch(reqs.ops)
 
 			totals, differences, err := migrate(t, Config{From: from.Client, To: to.Client})
@@ -80,7 +79,7 @@ func TestUsage(t *testing.T) {
 		t.Fatal(err, differences)
 	}
 	results, err := to.SendEvents(ctx, events...)
-	if err != nil || results[0].Status != quipu.EventDuplicate || results[1].Status != quipu.EventDuplicate {
+	if err != nil || !results[0].Duplicate || !results[1].Duplicate {
 		t.Errorf("retry of the events: got %+v, %v; want duplicates", results, err)
 	}
 	if calendar, err := to.TimeZone(ctx); err != nil || calendar.TimeZone != "Asia/Kolkata" {
@@ -156,7 +155,7 @@ func TestOTLP(t *testing.T) {
 
 // TestHiddenDifferences checks that a difference in a fraction or a hidden name is a conflict, which Mirror resolves.
 func TestHiddenDifferences(t *testing.T) {
-	type ops = []store.Op
+	type ops = []client.Op
 	counter := setCounter("t", hidden+"c", 1)
 	for want, row := range map[string]struct{ source, target ops }{
 		"t/a: 1.25 in the source, 1 in the target":          {ops{withFraction(setCounter("t", "a", 1))}, ops{setCounter("t", "a", 1)}},
@@ -230,7 +229,7 @@ func TestRecordsExpire(t *testing.T) {
 	for name, newTarget := range targets {
 		t.Run(name, func(t *testing.T) {
 			from, to := newEmbedded(t), newTarget(t)
-			var ops []store.Op
+			var ops []client.Op
 			for i := range batchOps {
 				ttl, set := time.Duration(1+i*7%batchOps)*2*time.Millisecond, fmt.Sprint(hidden, "b/", i)
 				ops = append(ops, withTTL(setCounter("t", fmt.Sprint(hidden, "e/", i), 1), ttl),
@@ -257,8 +256,8 @@ func TestRecordsExpire(t *testing.T) {
 func TestSetExpiresDuringCopy(t *testing.T) {
 	from, to := newEmbedded(t), newEmbedded(t)
 	const set = hidden + "b/x"
-	expiry := store.Expiry{Mode: store.ExpirySet, Absolute: true, Ms: time.Now().Add(50 * time.Second).UnixMilli()}
-	setExpiry := store.Op{Kind: store.KindExpire, Tenant: "t", Name: set, Options: &store.Options{Expiry: expiry}}
+	expiry := time.Now().Add(50 * time.Second).UnixMilli()
+	setExpiry := client.Op{Kind: client.KindExpire, Tenant: "t", Name: set, ExpireAtMs: expiry}
 	from.mustDo(addItem("t", set, "i"), addItem("t", set, "j"), setExpiry)
 	to.mustDo(addItem("t", set, "i"), setExpiry)
 	simulateExpiry := sync.OnceFunc(func() { to.mustDo(deleteOp("t", set)) })

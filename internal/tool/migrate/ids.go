@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/quipudb/quipu/clients/go/quipu"
+	"github.com/quipudb/quipu/internal/tool/admin"
 	"github.com/quipudb/quipu/internal/wire"
 )
 
@@ -26,7 +27,7 @@ func (m *migration) syncRequestIDs(ctx context.Context) error {
 	newIDs := 0
 	cursor := ""
 	for {
-		page, err := m.cfg.From.UsedIDs(ctx, cursor, idPageSize)
+		page, err := admin.UsedIDs(ctx, m.cfg.From, cursor, idPageSize)
 		if err != nil {
 			return fmt.Errorf("list the source's request IDs: %w", err)
 		}
@@ -35,7 +36,7 @@ func (m *migration) syncRequestIDs(ctx context.Context) error {
 			return quipu.IsReserved(id.Tenant) || id.Tenant == "" || !selected
 		})
 		for chunk := range slices.Chunk(ids, idPageSize) {
-			added, err := m.cfg.To.ImportIDs(ctx, chunk)
+			added, err := admin.ImportIDs(ctx, m.cfg.To, chunk)
 			if err != nil {
 				return fmt.Errorf("import request IDs into the target: %w", err)
 			}
@@ -63,11 +64,11 @@ func (m *migration) syncRequestIDs(ctx context.Context) error {
 // replay.
 func (m *migration) checkIDSettings(ctx context.Context) error {
 	// Every page of IDs includes the settings, so request the smallest page.
-	source, err := m.cfg.From.UsedIDs(ctx, "", 1)
+	source, err := admin.UsedIDs(ctx, m.cfg.From, "", 1)
 	if err != nil {
 		return fmt.Errorf("read the source's request ID settings: %w", err)
 	}
-	target, err := m.cfg.To.UsedIDs(ctx, "", 1)
+	target, err := admin.UsedIDs(ctx, m.cfg.To, "", 1)
 	if err != nil {
 		return fmt.Errorf("read the target's request ID settings: %w", err)
 	}

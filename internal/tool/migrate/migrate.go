@@ -30,6 +30,7 @@ import (
 	"github.com/quipudb/quipu/internal/background"
 	"github.com/quipudb/quipu/internal/naming"
 	"github.com/quipudb/quipu/internal/store"
+	"github.com/quipudb/quipu/internal/tool/admin"
 )
 
 // Config configures a migration.
@@ -96,7 +97,7 @@ var (
 // Run performs a migration. It returns a nil error only after verifying that the target matches the
 // source.
 func Run(ctx context.Context, cfg Config) (Totals, error) {
-	m := &migration{cfg: cfg, writer: writer{to: cfg.To.WithHidden()}, copiedTenants: make(map[string]bool)}
+	m := &migration{cfg: cfg, writer: writer{to: admin.WithHidden(cfg.To)}, copiedTenants: make(map[string]bool)}
 	if err := m.checkAllTenantsVisible(ctx); err != nil {
 		return m.totals, err
 	}
@@ -178,7 +179,7 @@ func (m *migration) checkAllTenantsVisible(ctx context.Context) error {
 	}
 	// Listing request IDs requires a token for all tenants.
 	for _, c := range []*client.Client{m.cfg.From, m.cfg.To} {
-		if _, err := c.UsedIDs(ctx, "", 1); err != nil {
+		if _, err := admin.UsedIDs(ctx, c, "", 1); err != nil {
 			return fmt.Errorf("check access to all tenants at %s: %w", c.Servers()[0], err)
 		}
 	}
@@ -271,7 +272,7 @@ func (m *migration) checkTargetOnlyTenant(ctx context.Context, tenant string) er
 		return err
 	}
 	var listings []listing
-	for _, c := range []*client.Client{to, to.WithHidden()} {
+	for _, c := range []*client.Client{to, admin.WithHidden(to)} {
 		listings = append(listings, listCounters(ctx, c), listSets(ctx, c), listHashes(ctx, c))
 	}
 	for _, l := range listings {
@@ -301,7 +302,7 @@ func (m *migration) visitTenant(ctx context.Context, tenant string) (err error) 
 
 	namesBefore := m.totals.names()
 	if err = m.visitNames(ctx); err == nil {
-		m.from, m.to = m.from.WithHidden(), m.to.WithHidden()
+		m.from, m.to = admin.WithHidden(m.from), admin.WithHidden(m.to)
 		err = m.visitNames(ctx)
 	}
 	if err != nil {
@@ -350,8 +351,8 @@ func (m *migration) visitCounter(ctx context.Context, source, target *entry) err
 	case m.phase == Copying && source == nil:
 		return m.deleteIfUnchanged(ctx, target)
 	case m.phase == Copying:
-		op := store.Op{Kind: store.KindSet, Tenant: m.tenant, Name: name, Value: source.value}
-		op.Options = ifUnchanged(target, expiryOptions(source, target))
+		op := client.Op{Kind: client.KindSet, Tenant: m.tenant, Name: name, Value: source.value, IfRevision: ifUnchanged(target)}
+		copyExpiry(&op, source, target)
 		return m.writer.put(ctx, op)
 	case m.phase == Checking && m.cfg.Mirror, expiresSoon(source, target):
 		return nil // the difference will be overwritten, or will expire
@@ -360,22 +361,18 @@ func (m *migration) visitCounter(ctx context.Context, source, target *entry) err
 	return nil
 }
 
-// ifUnchanged returns opts with the precondition that the target's name has not changed since it
+// ifUnchanged returns the precondition that the target's name has not changed since it
 // was listed. Without it, a delayed request from an interrupted run could overwrite later updates by
 // clients.
-func ifUnchanged(target *entry, opts *store.Options) *store.Options {
-	if opts == nil {
-		opts = &store.Options{}
+func ifUnchanged(target *entry) *uint64 {
+	if target == nil {
+		return new(uint64) // the name must not exist
 	}
-	opts.If = store.Precondition{Kind: store.IfAbsent}
-	if target != nil {
-		opts.If = store.Precondition{Kind: store.IfRevision, Revision: target.revision}
-	}
-	return opts
+	return new(target.revision)
 }
 
 func (m *migration) deleteIfUnchanged(ctx context.Context, target *entry) error {
-	return m.writer.put(ctx, store.Op{Kind: store.KindDelete, Tenant: m.tenant, Name: target.name, Options: ifUnchanged(target, nil)})
+	return m.writer.put(ctx, client.Op{Kind: client.KindDelete, Tenant: m.tenant, Name: target.name, IfRevision: ifUnchanged(target)})
 }
 
 // mayWrite reports whether the migration may create, overwrite or delete the target entry.
@@ -395,26 +392,23 @@ func (m *migration) queueKindCheck(ctx context.Context, name string, kind store.
 
 // flushKindChecks runs the queued checks, and reports each name that has different kinds in the two clusters.
 func (m *migration) flushKindChecks(ctx context.Context) error {
-	var ops []store.Op
+	var ops []client.Op
 	for _, check := range m.kindChecks {
-		ops = append(ops, store.Op{Kind: store.KindGet, Name: check.name}, store.Op{Kind: store.KindGetField, Name: check.name, Member: "any"})
+		ops = append(ops, client.Op{Kind: client.KindGet, Name: check.name},
+			client.Op{Kind: client.KindGetField, Name: check.name, Member: "any"})
 	}
-	results, err := m.to.Batch(ctx, ops)
+	results, err := readAnyKind(ctx, m.to, ops)
 	if err != nil {
 		return fmt.Errorf("read from the target: %w", err)
 	}
 	for i, check := range m.kindChecks {
 		kind := store.KindItems
 		switch asCounter, asHash := &results[2*i], &results[2*i+1]; {
-		case asCounter.Code.Retryable():
-			return fmt.Errorf("read %q from the target: %w", check.name, asCounter.Err())
-		case asHash.Code.Retryable():
-			return fmt.Errorf("read %q from the target: %w", check.name, asHash.Err())
 		case !asCounter.Existed:
 			continue
-		case asCounter.Code == quipu.CodeOK:
+		case asCounter.Err == nil:
 			kind = store.KindCounter
-		case asHash.Code == quipu.CodeOK:
+		case asHash.Err == nil:
 			kind = store.KindHash
 		}
 		if kind != check.kind {
@@ -423,4 +417,15 @@ func (m *migration) flushKindChecks(ctx context.Context) error {
 	}
 	m.kindChecks = m.kindChecks[:0]
 	return nil
+}
+
+// readAnyKind runs a batch of reads. It fails unless each result has either no error or quipu.ErrWrongKind.
+func readAnyKind(ctx context.Context, c *client.Client, reads []client.Op) ([]client.Result, error) {
+	results, _ := c.Batch(ctx, reads) // each result has its own error
+	for _, r := range results {
+		if r.Err != nil && !errors.Is(r.Err, quipu.ErrWrongKind) {
+			return nil, r.Err
+		}
+	}
+	return results, nil
 }

@@ -28,6 +28,7 @@ import (
 	"github.com/quipudb/quipu/internal/raftstore/wal"
 	"github.com/quipudb/quipu/internal/store"
 	"github.com/quipudb/quipu/internal/testutil/oneshard"
+	"github.com/quipudb/quipu/internal/tool/admin"
 )
 
 // cluster is a single in-process node with an HTTP API and a client.
@@ -96,46 +97,42 @@ func newEmbeddedWithRetention(t *testing.T, retention time.Duration) *cluster {
 func newTableStore(t *testing.T) *cluster { return newCluster(t, oneshard.Open(t, nil)) }
 
 // mustDo runs ops and fails the test if any of them fails.
-func (c *cluster) mustDo(ops ...store.Op) {
+func (c *cluster) mustDo(ops ...client.Op) {
 	c.t.Helper()
-	results, err := c.WithHidden().Batch(c.t.Context(), ops)
-	if err != nil {
-		c.t.Fatal(err)
-	}
-	for i := range results {
-		if err := results[i].Err(); err != nil {
-			c.t.Fatalf("%+v: %v", ops[i], err)
+	for i, r := range c.runBatch(ops) {
+		if r.Err != nil {
+			c.t.Fatalf("%+v: %v", ops[i], r.Err)
 		}
 	}
 }
 
-func setCounter(tenant, name string, value int64) store.Op {
-	return store.Op{Kind: store.KindSet, Tenant: tenant, Name: name, Value: quipu.Int(value)}
+func setCounter(tenant, name string, value int64) client.Op {
+	return client.Op{Kind: client.KindSet, Tenant: tenant, Name: name, Value: quipu.Int(value)}
 }
 
-func addItem(tenant, set, item string) store.Op {
-	return store.Op{Kind: store.KindAddItem, Tenant: tenant, Name: set, Member: item}
+func addItem(tenant, set, item string) client.Op {
+	return client.Op{Kind: client.KindAddItem, Tenant: tenant, Name: set, Member: item}
 }
 
 // setField sets a field to value plus a fraction.
-func setField(tenant, hash, field string, value int64) store.Op {
-	return withFraction(store.Op{Kind: store.KindSetField, Tenant: tenant, Name: hash, Member: field, Value: quipu.Int(value)})
+func setField(tenant, hash, field string, value int64) client.Op {
+	return withFraction(client.Op{Kind: client.KindSetField, Tenant: tenant, Name: hash, Member: field, Value: quipu.Int(value)})
 }
 
-func deleteOp(tenant, name string) store.Op {
-	return store.Op{Kind: store.KindDelete, Tenant: tenant, Name: name}
+func deleteOp(tenant, name string) client.Op {
+	return client.Op{Kind: client.KindDelete, Tenant: tenant, Name: name}
 }
 
-func expire(tenant, name string, ttl time.Duration) store.Op {
-	return withTTL(store.Op{Kind: store.KindExpire, Tenant: tenant, Name: name}, ttl)
+func expire(tenant, name string, ttl time.Duration) client.Op {
+	return withTTL(client.Op{Kind: client.KindExpire, Tenant: tenant, Name: name}, ttl)
 }
 
-func addWithID(tenant, name string, delta int64, id store.RequestID) store.Op {
-	return store.Op{Kind: store.KindAdd, Tenant: tenant, Name: name, Value: quipu.Int(delta), Options: &store.Options{ID: id}}
+func addWithID(tenant, name string, delta int64, id string) client.Op {
+	return client.Op{Kind: client.KindAdd, Tenant: tenant, Name: name, Value: quipu.Int(delta), ID: id}
 }
 
-func withTTL(op store.Op, ttl time.Duration) store.Op {
-	op.Options = &store.Options{Expiry: store.Expiry{Mode: store.ExpirySet, Ms: ttl.Milliseconds()}}
+func withTTL(op client.Op, ttl time.Duration) client.Op {
+	op.TTLMs = ttl.Milliseconds()
 	return op
 }
 
@@ -155,7 +152,7 @@ func (c *cluster) content() map[string]string {
 		if quipu.IsReserved(tenant) {
 			continue
 		}
-		for _, names := range []*client.Client{tenantClient, tenantClient.WithHidden()} {
+		for _, names := range []*client.Client{tenantClient, admin.WithHidden(tenantClient)} {
 			for e, err := range names.Counters(ctx, "") {
 				check(err)
 				data[tenant+" counter "+e.Name] = fmt.Sprint(e.Value, " ", e.ExpireAtMs)
@@ -197,7 +194,7 @@ func fill(c *cluster) Totals {
 		n = 1100
 	}
 	rng := rand.New(rand.NewPCG(1, 2))
-	var ops []store.Op
+	var ops []client.Op
 	for i := range n {
 		ops = append(ops, setCounter("default", fmt.Sprintf("path/%d ü", i), rng.Int64N(1e9)-5e8),
 			addItem("default", "items", fmt.Sprint("item ", i)), setField("default", "/", fmt.Sprint("field/", i), i-500))
@@ -206,7 +203,7 @@ func fill(c *cluster) Totals {
 		tenant := fmt.Sprintf("t/%d", i)
 		ops = append(ops, setCounter(tenant, "..", int64(i)),
 			addItem(tenant, "clients", "a"), addItem(tenant, "clients", "b"), addItem(tenant, "more", fmt.Sprint(i)),
-			store.Op{Kind: store.KindSetField, Tenant: tenant, Name: "h", Member: "zero"}, expire(tenant, "h", time.Hour))
+			client.Op{Kind: client.KindSetField, Tenant: tenant, Name: "h", Member: "zero"}, expire(tenant, "h", time.Hour))
 	}
 	c.mustDo(ops...)
 	return Totals{Tenants: 11, Counters: n + 10, Sets: 21, Items: n + 30, Hashes: 11, Fields: n + 10, Written: int64(len(ops))}
@@ -214,20 +211,16 @@ func fill(c *cluster) Totals {
 
 // requests holds operations with request IDs, and their original results.
 type requests struct {
-	ops     []store.Op
-	results []store.Result
+	ops     []client.Op
+	results []client.Result
 }
 
 // sendRequests runs more than a page of operations with request IDs.
 func sendRequests(c *cluster) *requests {
 	c.t.Helper()
-	ids := store.NewIDSource(nil)
 	r := &requests{}
-	appendWithID := func(op store.Op) {
-		if op.Options == nil {
-			op.Options = &store.Options{}
-		}
-		op.Options.ID = ids.Next()
+	appendWithID := func(op client.Op) {
+		op.ID = c.NewID()
 		r.ops = append(r.ops, op)
 	}
 	rounds := 600
@@ -235,27 +228,23 @@ func sendRequests(c *cluster) *requests {
 		rounds = 350
 	}
 	for i := range rounds {
-		appendWithID(store.Op{Kind: store.KindAdd, Tenant: "dedup", Name: "hot", Value: quipu.Int(int64(i))})
-		bounded := &store.Options{}
+		appendWithID(client.Op{Kind: client.KindAdd, Tenant: "dedup", Name: "hot", Value: quipu.Int(int64(i))})
+		bounded := client.Op{Kind: client.KindAdd, Tenant: "dedup", Name: fmt.Sprint("cold/", i), Value: quipu.Int(3)}
 		if i%2 == 0 {
 			bounded.Upper = new(quipu.Int(5))
 		}
-		appendWithID(store.Op{Kind: store.KindAdd, Tenant: "dedup", Name: fmt.Sprint("cold/", i), Value: quipu.Int(3), Options: bounded})
+		appendWithID(bounded)
 		appendWithID(addItem("dedup", "set", fmt.Sprint(i)))
 	}
 	appendWithID(deleteOp("dedup", "cold/7"))
 	appendWithID(setField("dedup", "hash", "f", 1))
-	appendWithID(withFraction(store.Op{Kind: store.KindAddField, Tenant: "dedup", Name: "hash", Member: "f", Value: quipu.Int(-7)}))
+	appendWithID(withFraction(client.Op{Kind: client.KindAddField, Tenant: "dedup", Name: "hash", Member: "f", Value: quipu.Int(-7)}))
 	r.results = c.runBatch(r.ops)
 	return r
 }
 
-func (c *cluster) runBatch(ops []store.Op) []store.Result {
-	c.t.Helper()
-	results, err := c.WithHidden().Batch(c.t.Context(), ops)
-	if err != nil {
-		c.t.Fatal(err)
-	}
+func (c *cluster) runBatch(ops []client.Op) []client.Result {
+	results, _ := admin.WithHidden(c.Client).Batch(c.t.Context(), ops) // each result has its own error
 	return results
 }
 
@@ -269,20 +258,20 @@ func (r *requests) checkReplay(c *cluster) {
 		if alteredOps[i].Member != "" {
 			alteredOps[i].Member += "'"
 		} else {
-			alteredOps[i].Kind = store.KindAdd
+			alteredOps[i].Kind = client.KindAdd
 			alteredOps[i].Value, _ = alteredOps[i].Value.Add(quipu.Int(1))
 		}
 	}
 	for i, got := range c.runBatch(r.ops) {
 		want := r.results[i]
-		if !got.Replayed || got.Code != want.Code || got.Value != want.Value ||
-			got.Changed != want.Changed || got.Old != want.Old || got.Revision != want.Revision {
+		if errors.Join(got.Err, want.Err) != nil || !got.Replayed || got.Value != want.Value ||
+			got.MemberExisted != want.MemberExisted || got.Old != want.Old || got.Revision != want.Revision {
 			c.t.Fatalf("retry of %v %s:\n got %+v\nwant %+v", r.ops[i].Kind, r.ops[i].Name, got, want)
 		}
 	}
 	for i, got := range c.runBatch(alteredOps) {
-		if got.Code != quipu.CodeIDReused {
-			c.t.Fatalf("reusing the ID of %v %s: got %+v, want CodeIDReused", r.ops[i].Kind, r.ops[i].Name, got)
+		if !errors.Is(got.Err, quipu.ErrIDReused) {
+			c.t.Fatalf("reusing the ID of %v %s: got %+v, want ErrIDReused", r.ops[i].Kind, r.ops[i].Name, got)
 		}
 	}
 	if after := c.content(); !maps.Equal(before, after) {
@@ -414,7 +403,7 @@ func TestRoundTrip(t *testing.T) {
 // TestConflicts checks that each kind of conflict is reported and leaves the target unchanged.
 func TestConflicts(t *testing.T) {
 	t.Parallel()
-	type ops = []store.Op
+	type ops = []client.Op
 	for _, row := range []struct {
 		name           string
 		source, target ops
@@ -433,7 +422,7 @@ func TestConflicts(t *testing.T) {
 		{"counter instead of set", ops{addItem("t", "a", "j")}, ops{setCounter("t", "a", 1)},
 			"t/a: a set in the source, a counter in the target"},
 		{"different field", ops{setField("t", "h", "f", 1)},
-			ops{{Kind: store.KindSetField, Tenant: "t", Name: "h", Member: "f", Value: quipu.Int(1)}},
+			ops{{Kind: client.KindSetField, Tenant: "t", Name: "h", Member: "f", Value: quipu.Int(1)}},
 			`t/h: field "f" is 1.`},
 		{"extra field", ops{setField("t", "h", "f", 1)}, ops{setField("t", "h", "g", 1)}, `t/h: field "g" only in the target`},
 		{"extra hash", ops{setCounter("t", "a", 1)}, ops{setField("t", "h", "f", 1)}, "t/h: a hash of 1 fields only in the target"},
@@ -523,11 +512,11 @@ func TestExpiry(t *testing.T) {
 // TestSourceWriteAfterCopy checks that verification reports writes made to the source after the copy.
 func TestSourceWriteAfterCopy(t *testing.T) {
 	for _, row := range []struct {
-		write store.Op
+		write client.Op
 		want  string
 	}{
-		{store.Op{Kind: store.KindAdd, Tenant: "t", Name: "a", Value: quipu.Int(1)}, "t/a: 2 in the source, 1 in the target"},
-		{addWithID("t", "a", 0, store.NewIDSource(nil).Next()), "1 request IDs were used in the source"},
+		{client.Op{Kind: client.KindAdd, Tenant: "t", Name: "a", Value: quipu.Int(1)}, "t/a: 2 in the source, 1 in the target"},
+		{addWithID("t", "a", 0, store.NewIDSource(nil).Next().String()), "1 request IDs were used in the source"},
 		{deleteOp("t", "a"), "t/a: absent in the source, 1 in the target"},
 		{addItem("t", "s", "late"), `t/s: item "late" only in the source`},
 		{setCounter("u", "a", 1), "u/a: 1 in the source, absent in the target"},
@@ -578,7 +567,7 @@ func TestOldRequestIDs(t *testing.T) {
 	ids := store.NewIDSource(func() time.Time { return time.Now().Add(-24*time.Hour - time.Minute) })
 	for name, newTarget := range targets {
 		to := newTarget(t)
-		_, err := to.Do(t.Context(), addWithID("t", "a", 1, ids.Next()))
+		_, err := to.Do(t.Context(), addWithID("t", "a", 1, ids.Next().String()))
 		if !errors.Is(err, quipu.ErrIDExpired) {
 			t.Errorf("%s: got %v, want ErrIDExpired", name, err)
 		}
@@ -643,7 +632,7 @@ func TestLostIDImportResponse(t *testing.T) {
 	write := func(r *http.Request, _ func()) {
 		if verifying && !wrote && r.URL.Path == "/v1/request-ids" {
 			wrote = true
-			from.mustDo(addWithID("t", "a", 1, store.NewIDSource(nil).Next()))
+			from.mustDo(addWithID("t", "a", 1, store.NewIDSource(nil).Next().String()))
 		}
 	}
 	dropResponse := func(r *http.Request, serve func()) {
@@ -702,18 +691,18 @@ func TestMirrorTargetOnlyTenant(t *testing.T) {
 // only one of the clusters.
 func TestExpiresInOneCluster(t *testing.T) {
 	soon := 50 * time.Second
-	for want, ops := range map[string]struct{ source, target []store.Op }{
+	for want, ops := range map[string]struct{ source, target []client.Op }{
 		"t/a: 2 in the source, 1 that expires in": {
-			source: []store.Op{setCounter("t", "a", 2)},
-			target: []store.Op{withTTL(setCounter("t", "a", 1), soon)},
+			source: []client.Op{setCounter("t", "a", 2)},
+			target: []client.Op{withTTL(setCounter("t", "a", 1), soon)},
 		},
 		"t/a: 4 that expires in": {
-			source: []store.Op{withTTL(setCounter("t", "a", 4), soon), setCounter("t", "b", 1)},
-			target: []store.Op{setCounter("t", "a", 3)},
+			source: []client.Op{withTTL(setCounter("t", "a", 4), soon), setCounter("t", "b", 1)},
+			target: []client.Op{setCounter("t", "a", 3)},
 		},
 		"t/s: a set that never expires in the source, and expires in": {
-			source: []store.Op{addItem("t", "s", "i")},
-			target: []store.Op{addItem("t", "s", "i"), expire("t", "s", soon)},
+			source: []client.Op{addItem("t", "s", "i")},
+			target: []client.Op{addItem("t", "s", "i"), expire("t", "s", soon)},
 		},
 	} {
 		from, to := newEmbedded(t), newEmbedded(t)
@@ -770,7 +759,7 @@ func TestDelayedRequestAfterRun(t *testing.T) {
 				t.Fatal(err)
 			}
 			from.mustDo(setCounter("t", "a", 2), deleteOp("t", "b"),
-				store.Op{Kind: store.KindRemoveItem, Tenant: "t", Name: "s", Member: "j"}, deleteOp("t", "u"))
+				client.Op{Kind: client.KindRemoveItem, Tenant: "t", Name: "s", Member: "j"}, deleteOp("t", "u"))
 			cfg.Mirror = true
 			if _, err := Run(t.Context(), cfg); err != nil {
 				t.Fatal(err)
@@ -778,10 +767,9 @@ func TestDelayedRequestAfterRun(t *testing.T) {
 			to.fault.Store(nil)
 
 			// Modify the target as clients would, and then deliver the delayed requests.
-			to.mustDo(store.Op{Kind: store.KindAdd, Tenant: "t", Name: "a", Value: quipu.Int(1)}, setCounter("t", "b", 5), deleteOp("t", "c"),
-				store.Op{Kind: store.KindRemoveItem, Tenant: "t", Name: "s", Member: "i"}, addItem("t", "s", "j"), addItem("t", "u", "k"))
-			removeTTL := &store.Options{Expiry: store.Expiry{Mode: store.ExpiryRemove}}
-			to.mustDo(store.Op{Kind: store.KindExpire, Tenant: "t", Name: "x", Options: removeTTL})
+			to.mustDo(client.Op{Kind: client.KindAdd, Tenant: "t", Name: "a", Value: quipu.Int(1)}, setCounter("t", "b", 5), deleteOp("t", "c"),
+				client.Op{Kind: client.KindRemoveItem, Tenant: "t", Name: "s", Member: "i"}, addItem("t", "s", "j"), addItem("t", "u", "k"))
+			to.mustDo(client.Op{Kind: client.KindExpire, Tenant: "t", Name: "x", Expiry: client.ExpiryRemove})
 			want := to.content()
 			const wantDelayed = 3 // one batch per run, plus one for the set's TTL
 			if len(deliveries) != wantDelayed {

@@ -10,7 +10,6 @@ import (
 	"github.com/quipudb/quipu/clients/go/client"
 	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/api/httpapi"
-	"github.com/quipudb/quipu/internal/store"
 	"github.com/quipudb/quipu/internal/testutil/memshards"
 	"github.com/quipudb/quipu/internal/testutil/memstore"
 )
@@ -35,7 +34,7 @@ func TestShardedStore(t *testing.T) {
 	defer sharded.CloseIdle()
 
 	long := strings.Repeat("x", quipu.MaxNameBytes-4)
-	var adds []store.Op
+	var adds []client.Op
 	for i := range 600 {
 		adds = append(adds, addWithID(long+"t1", fmt.Sprint(long, i), 1, first.NewID()))
 	}

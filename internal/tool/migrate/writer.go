@@ -11,7 +11,6 @@ import (
 	"github.com/quipudb/quipu/clients/go/client"
 	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/background"
-	"github.com/quipudb/quipu/internal/store"
 )
 
 const (
@@ -29,17 +28,14 @@ const (
 // node may hold an unacknowledged attempt and apply it long after clients have moved to the target.
 type writer struct {
 	to      *client.Client
-	ops     []store.Op
-	guarded []store.Op // of one tenant; sent only after ops are done
+	ops     []client.Op
+	guarded []client.Op // of one tenant; sent only after ops are done
 	written int64
 }
 
 // put queues op, and flushes if the batch is full.
-func (w *writer) put(ctx context.Context, op store.Op) error {
-	if op.Options == nil {
-		op.Options = &store.Options{}
-	}
-	op.Options.ID = w.to.NewID()
+func (w *writer) put(ctx context.Context, op client.Op) error {
+	op.ID = w.to.NewID()
 	return w.enqueue(ctx, &w.ops, op)
 }
 
@@ -49,7 +45,7 @@ func (w *writer) put(ctx context.Context, op store.Op) error {
 // Such an operation needs a precondition, for the reason given at ifUnchanged. A field has no revision, and the
 // migration's own writes change the revision of its hash. The writer therefore reads the revisions again, and then
 // sends the operations in one atomic batch that requires those revisions.
-func (w *writer) putGuarded(ctx context.Context, op store.Op) error {
+func (w *writer) putGuarded(ctx context.Context, op client.Op) error {
 	if len(w.guarded) > 0 && w.guarded[0].Tenant != op.Tenant { // a table store limits an atomic batch to one tenant
 		if err := w.flush(ctx); err != nil {
 			return err
@@ -58,7 +54,7 @@ func (w *writer) putGuarded(ctx context.Context, op store.Op) error {
 	return w.enqueue(ctx, &w.guarded, op)
 }
 
-func (w *writer) enqueue(ctx context.Context, queue *[]store.Op, op store.Op) error {
+func (w *writer) enqueue(ctx context.Context, queue *[]client.Op, op client.Op) error {
 	*queue = append(*queue, op)
 	if len(*queue) < batchOps {
 		return nil
@@ -106,43 +102,46 @@ func (w *writer) drain(ctx context.Context, send func(context.Context) (retrySet
 
 // retrySet holds the operations to retry, and the last error among them.
 type retrySet struct {
-	ops   []store.Op
+	ops   []client.Op
 	cause error
 }
 
 // retryAll handles the failure of a whole request for ops. It returns an error if the failure is permanent.
-func retryAll(ctx context.Context, ops []store.Op, err error) (retrySet, error) {
-	if e, ok := errors.AsType[*quipu.Error](err); ctx.Err() != nil || !ok || !e.Retryable() {
+func retryAll(ctx context.Context, ops []client.Op, err error) (retrySet, error) {
+	if ctx.Err() != nil || !isRetryable(err) {
 		return retrySet{}, fmt.Errorf("write to the target: %w", err)
 	}
 	return retrySet{ops, err}, nil
 }
 
+func isRetryable(err error) bool {
+	e, ok := errors.AsType[*quipu.Error](err)
+	return ok && e.Retryable()
+}
+
 // send makes one attempt at the queued writes. It returns an error only for a permanent failure.
 func (w *writer) send(ctx context.Context) (retrySet, error) {
 	results, err := w.to.Batch(ctx, w.ops)
-	if err != nil {
-		return retryAll(ctx, w.ops, err)
+	if errors.Is(err, quipu.ErrInvalid) { // one malformed operation fails all, so do not blame the first
+		return retrySet{}, fmt.Errorf("write to the target: %w", err)
 	}
 	var retry retrySet
-	for i := range results {
-		op, code := &w.ops[i], results[i].Code
-		idRejected := code == quipu.CodeIDAhead || code == quipu.CodeIDExpired
+	for i, op := range w.ops {
+		err := results[i].Err
+		idRejected := errors.Is(err, quipu.ErrIDAhead) || errors.Is(err, quipu.ErrIDExpired)
 		switch {
-		case code == quipu.CodeOK:
-		case code == quipu.CodePrecondition:
-			// Another client changed the name. Verification will report it.
-		case idRejected && !op.Options.ID.IsZero():
+		case err == nil:
+			continue
+		case errors.Is(err, quipu.ErrPrecondition):
+			continue // Another client changed the name. Verification will report it.
+		case idRejected && op.ID != "":
 			// This machine's clock is wrong. Writing without an ID is better than failing the migration.
-			op.Options.ID = store.RequestID{}
-			retry.ops = append(retry.ops, *op)
-			retry.cause = results[i].Err()
-		case code.Retryable():
-			retry.ops = append(retry.ops, *op)
-			retry.cause = results[i].Err()
-		default:
-			return retrySet{}, fmt.Errorf("%s of %s in the target: %w", op.Kind, displayName(op.Tenant, op.Name), results[i].Err())
+			op.ID = ""
+		case !isRetryable(err):
+			return retrySet{}, fmt.Errorf("%s of %s in the target: %w", op.Kind, displayName(op.Tenant, op.Name), err)
 		}
+		retry.ops = append(retry.ops, op)
+		retry.cause = err
 	}
 	return retry, nil
 }
@@ -163,29 +162,25 @@ func (w *writer) sendGuarded(ctx context.Context) (retrySet, error) {
 }
 
 // withRevisions returns the operations whose names exist. The first operation on each name requires its current revision.
-func (w *writer) withRevisions(ctx context.Context, ops []store.Op) ([]store.Op, error) {
-	reads := make([]store.Op, len(ops))
+func (w *writer) withRevisions(ctx context.Context, ops []client.Op) ([]client.Op, error) {
+	reads := make([]client.Op, len(ops))
 	for i, op := range ops {
-		reads[i] = store.Op{Kind: store.KindGet, Tenant: op.Tenant, Name: op.Name}
+		reads[i] = client.Op{Kind: client.KindGet, Tenant: op.Tenant, Name: op.Name}
 	}
-	results, err := w.to.Batch(ctx, reads)
+	results, err := readAnyKind(ctx, w.to, reads)
 	if err != nil {
 		return nil, err
 	}
-	var existing []store.Op
-	var current *store.Result
+	var existing []client.Op
+	var current *client.Result
 	for i, op := range ops {
 		if i == 0 || op.Name != ops[i-1].Name { // the operations on a name are consecutive
 			current = &results[i]
-			op.Options = ifUnchanged(&entry{revision: current.Revision}, op.Options)
+			op.IfRevision = &current.Revision
 		}
-		// A batch cannot contain KindStat. KindGet fails on a set or hash, but still reports the revision.
-		switch current.Code {
-		case quipu.CodeWrongKind:
+		// KindGet fails on a set or hash, but still reports the revision. If it succeeds, the set or hash is gone.
+		if current.Err != nil {
 			existing = append(existing, op)
-		case quipu.CodeOK: // the set or hash is gone
-		default:
-			return nil, current.Err()
 		}
 	}
 	return existing, nil

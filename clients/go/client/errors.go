@@ -1,0 +1,62 @@
+package client
+
+import (
+	"errors"
+	"fmt"
+
+	"github.com/quipudb/quipu/clients/go/quipu"
+	"github.com/quipudb/quipu/clients/go/transport"
+)
+
+// ErrNoServer is wrapped by the error of a call that could not connect to a server. That includes a failed TLS handshake.
+var ErrNoServer = transport.ErrNoServer
+
+// BatchError reports that a call with several operations or events failed, although some of its writes were or may have
+// been applied. Repeat the call only with the same IDs, which are in its results.
+//
+// It matches [quipu.ErrUnknown] if any outcome is unknown. It matches no rejection, because none describes the whole call.
+type BatchError struct {
+	// Errs has one element for each operation or event. It is nil for those that succeeded.
+	Errs []error
+}
+
+func (e *BatchError) Error() string {
+	failed := 0
+	for _, err := range e.Errs {
+		if err != nil {
+			failed++
+		}
+	}
+	return fmt.Sprintf("%d of %d failed: %v", failed, len(e.Errs), primaryError(e.Errs))
+}
+
+// Unwrap returns the first [*quipu.UnknownError], or nil.
+func (e *BatchError) Unwrap() error {
+	if err := primaryError(e.Errs); errors.Is(err, quipu.ErrUnknown) {
+		return err
+	}
+	return nil
+}
+
+// callError returns the error of a whole call. applied is true if any of its writes succeeded.
+func callError(errs []error, applied bool) error {
+	err := primaryError(errs)
+	if err != nil && len(errs) > 1 && (applied || errors.Is(err, quipu.ErrUnknown)) {
+		return &BatchError{errs}
+	}
+	return err
+}
+
+// primaryError returns the first unknown outcome, or else the first error. It avoids ErrAborted, which only means that
+// another operation failed.
+func primaryError(errs []error) (primary error) {
+	for _, err := range errs {
+		switch {
+		case errors.Is(err, quipu.ErrUnknown):
+			return err
+		case err != nil && (primary == nil || errors.Is(primary, quipu.ErrAborted)):
+			primary = err
+		}
+	}
+	return primary
+}
