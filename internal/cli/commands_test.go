@@ -68,10 +68,15 @@ func TestFractions(t *testing.T) {
 	expectOutput(t, "delete n", "0.1")
 }
 
-// TestInvalidUTF8 checks that invalid names and items are rejected instead of being merged.
-func TestInvalidUTF8(t *testing.T) {
+// TestInvalidNames checks that invalid names and items are rejected instead of being merged.
+func TestInvalidNames(t *testing.T) {
 	startNode(t)
 	expectOutput(t, "items add caf\ufffd", "1")
+	for _, args := range []string{"get \x02", "add \x02", "items add a \x02", "items remove a --set \x02", "items count --set \x02"} {
+		if got := run(t, args, exitFailure); !strings.Contains(got, "control") || strings.Contains(got, "operation") {
+			t.Errorf("quipu %q: got %q, want an error about the argument, and not about a batch", args, got)
+		}
+	}
 	for _, args := range []string{"add caf\xe9", "items add caf\xe9", "items remove caf\xe9", "add n --tenant caf\xe9"} {
 		if out, err := quipuCommand(t, args).CombinedOutput(); err == nil || !strings.Contains(string(out), "UTF-8") {
 			t.Errorf("quipu %q: got %q, %v, want an error about UTF-8", args, out, err)

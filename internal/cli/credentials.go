@@ -192,7 +192,7 @@ func (e endpoint) remedy(err error) string {
 		return fmt.Sprintf("check the server's certificate, this machine's clock and --%stls-ca", e.prefix)
 	case errors.Is(err, http.ErrSchemeMismatch):
 		return fmt.Sprintf("the server does not use TLS: use an http:// address, without --%stls-ca", e.prefix)
-	case errors.Is(err, client.ErrNoServer), errors.Is(err, context.DeadlineExceeded), errors.Is(err, context.Canceled):
+	case errors.Is(err, client.ErrNoServer), wasInterrupted(err):
 		return "" // do not wait for a hung server again
 	case errors.Is(err, quipu.ErrInvalid), errors.Is(err, quipu.ErrNotReady), errors.Is(err, quipu.ErrUnknown):
 		if host := e.findTLSServer(); host != "" {
@@ -200,6 +200,14 @@ func (e endpoint) remedy(err error) string {
 		}
 	}
 	return ""
+}
+
+// wasInterrupted reports whether a context ended the last attempt of a call, as opposed to the wait between attempts.
+func wasInterrupted(err error) bool {
+	if attempt, ok := errors.AsType[*quipu.Error](err); ok {
+		err = attempt
+	}
+	return errors.Is(err, context.DeadlineExceeded) || errors.Is(err, context.Canceled)
 }
 
 // findTLSServer returns the first server that is addressed with http but completes a TLS handshake, or

@@ -1,7 +1,9 @@
 package cli
 
 import (
+	"context"
 	"crypto/x509"
+	"fmt"
 	"net"
 	"net/http"
 	"net/http/httptest"
@@ -11,6 +13,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/quipudb/quipu/clients/go/client"
 	"github.com/quipudb/quipu/internal/auth"
 	"github.com/quipudb/quipu/internal/testutil/poll"
 	"github.com/quipudb/quipu/internal/testutil/testcert"
@@ -155,5 +158,27 @@ func TestUpRejectsSecurity(t *testing.T) {
 			t.Setenv(name, "file")
 			expectExit(t, up, exitUsage, name+" is set")
 		})
+	}
+}
+
+// TestTLSRemedyAfterRetries covers HAProxy, which closes a plain connection to a TLS port. The client then retries until
+// its context ends, but the server has not hung.
+func TestTLSRemedyAfterRetries(t *testing.T) {
+	closing := httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) }))
+	defer closing.Close()
+	secure := httptest.NewTLSServer(nil)
+	defer secure.Close()
+	e := endpoint{servers: []string{secure.Listener.Addr().String()}}
+	for _, kind := range []client.Kind{client.KindGet, client.KindAdd} {
+		ctx, cancel := context.WithCancel(t.Context())
+		defer cancel()
+		cl, err := client.New(client.Config{Servers: []string{closing.URL}, OnRetry: func(error) { cancel() }})
+		if err != nil {
+			t.Fatal(err)
+		}
+		_, err = cl.Do(ctx, client.Op{Kind: kind, Name: "hits"})
+		if got := fmt.Sprint(e.explain(err)); !strings.Contains(got, "requires TLS") {
+			t.Errorf("%s: got %q, want a hint about TLS", kind, got)
+		}
 	}
 }

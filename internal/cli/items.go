@@ -22,12 +22,25 @@ type itemSetFlags struct {
 	Set string `help:"Item set name." default:"items"`
 }
 
+// checkNames validates the set's name and the items. The server's message would refer to a position in a batch.
+func (f *itemSetFlags) checkNames(items ...string) error {
+	for _, item := range items {
+		if err := quipu.ValidateItem(item); err != nil {
+			return fmt.Errorf("%.64q: %w", item, err)
+		}
+	}
+	return quipu.ValidateText("set", f.Set)
+}
+
 type itemsAddCmd struct {
 	itemSetFlags
 	Items []string `arg:"" help:"Items to add."`
 }
 
 func (c *itemsAddCmd) Run(ctx context.Context, cl *client.Client) error {
+	if err := c.checkNames(c.Items...); err != nil {
+		return err
+	}
 	n, err := cl.AddItems(ctx, c.Set, c.Items...)
 	return c.reportCount("added", int64(n), err)
 }
@@ -38,6 +51,9 @@ type itemsRemoveCmd struct {
 }
 
 func (c *itemsRemoveCmd) Run(ctx context.Context, cl *client.Client) error {
+	if err := c.checkNames(c.Items...); err != nil {
+		return err
+	}
 	n, err := cl.RemoveItems(ctx, c.Set, c.Items...)
 	return c.reportCount("removed", int64(n), err)
 }
@@ -45,6 +61,9 @@ func (c *itemsRemoveCmd) Run(ctx context.Context, cl *client.Client) error {
 type itemsCountCmd struct{ itemSetFlags }
 
 func (c *itemsCountCmd) Run(ctx context.Context, cl *client.Client) error {
+	if err := c.checkNames(); err != nil {
+		return err
+	}
 	n, err := cl.Count(ctx, c.Set)
 	return c.reportCount("count", n, err)
 }
