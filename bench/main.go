@@ -23,6 +23,7 @@ var scenarios = []h.Scenario{
 	{Name: "event-cost", Summary: "CPU and disk per event, compared with PostgreSQL (Cassandra)", Rounds: 3, Define: eventCost},
 	{Name: "subjects", Summary: "events and reports with 100,000 subjects", Rounds: 1, Define: subjects},
 	{Name: "quotas", Summary: "reservations, compared with consumes", Rounds: 3, WarmUp: true, Define: quotas},
+	{Name: "library", Summary: "single calls of the Go client, through HAProxy", Rounds: 5, WarmUp: true, Define: library},
 	{Name: "aged", Summary: "events and new items after 12 million IDs", Rounds: 1, Define: aged},
 	{Name: "scale", Summary: "a node with 10 million counters (6 GB of disk)", Rounds: 1, Define: scale},
 	{Name: "rebuild", Summary: "idle CPU use, and rebuilding a node under load", Rounds: 3, Define: rebuild},

@@ -81,6 +81,9 @@ var tables = map[string]table{
 	"quotas": {"Per second, through three nodes", []string{"Consume | call=consume", "Reserve and settle | call=reserve"}, []string{
 		"One quota | quotas=1", "5,000 quotas | quotas=5000",
 	}},
+	"library": {"Calls per second", []string{"One caller | callers=1", "64 callers | callers=64"}, []string{
+		"Add | call=add", "Event | call=event", "Consume | call=consume",
+	}},
 	"aged": {"Per second", []string{"First million | first-ops/s", "After 12 million |", "Ratio | sustained/first"}, []string{
 		"Events, UUIDv7 | kind=events id=uuid7", "Events, UUIDv4 | kind=events id=uuid4",
 		"New items, UUIDv7 | kind=items id=uuid7", "New items, UUIDv4 | kind=items id=uuid4",
