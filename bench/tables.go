@@ -78,8 +78,11 @@ var tables = map[string]table{
 		"Top 10 of whole calendar months, ms | top-months-ms",
 		"Peak memory, MiB | peak-MiB",
 	}},
-	"quotas": {"Per second, through three nodes", []string{"Consume | call=consume", "Reserve and settle | call=reserve"}, []string{
-		"One quota | quotas=1", "5,000 quotas | quotas=5000",
+	"quotas": {"Per second, through three nodes", []string{
+		"Consume | call=consume", "Consume, in batches of 100 | call=batch", "Reserve and settle | call=reserve",
+	}, []string{
+		"One quota | server=raft quotas=1", "5,000 quotas | server=raft quotas=5000",
+		"One quota, on Cassandra | server=cassandra quotas=1", "5,000 quotas, on Cassandra | server=cassandra quotas=5000",
 	}},
 	"library": {"Calls per second", []string{"One caller | callers=1", "64 callers | callers=64"}, []string{
 		"Add | call=add", "Event | call=event", "Consume | call=consume",
