@@ -42,7 +42,9 @@ func (c *eventCmd) Run(ctx context.Context, cl *client.Client) error {
 		return usageErrorf("--id, --item and --subject must not be empty") // the client would treat the flag as omitted
 	}
 	results, err := cl.SendEvents(ctx, event)
-	switch {
+	switch rejection, rejected := errors.AsType[*client.EventError](err); {
+	case rejected:
+		return fmt.Errorf("event rejected (%s): %s", rejection.Reason, rejection.Detail)
 	case errors.Is(err, quipu.ErrUnknown):
 		return fmt.Errorf("%w\nto retry safely, run the same command with --id=%s", err, event.ID)
 	case err != nil:
