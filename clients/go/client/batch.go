@@ -27,6 +27,9 @@ func (c *Client) Do(ctx context.Context, op Op, options ...Option) (Result, erro
 // Batch runs up to [MaxBatchOps] operations in order. They succeed or fail independently, unless one is malformed, which
 // fails them all. With a table store, the order holds within each tenant, and other calls may interleave with a large batch.
 //
+// A retry gets the original results of writes, but reads the current values. A batch that reads a name and then writes it
+// therefore fails with [quipu.ErrInvalid], unless the read has a precondition. The write's result has the previous value.
+//
 // Batch always returns one result for each operation. It also returns an error if any of them failed: a [*BatchError] if
 // others were or may have been applied.
 func (c *Client) Batch(ctx context.Context, ops []Op) ([]Result, error) {
@@ -63,6 +66,9 @@ func (c *Client) newBatch(ops []Op, results []Result, atomic bool) (*transport.B
 		message := fmt.Sprintf("batch has %d operations: the limit is %d", len(ops), MaxBatchOps)
 		return nil, &quipu.Error{Code: quipu.CodeTooLarge, Field: "ops", Message: message}
 	}
+	if err := c.checkReads(ops); err != nil {
+		return nil, err
+	}
 	b := &transport.Batch{Request: transport.Request{Method: http.MethodPost, Path: "/v1/batch"}}
 	writes, withoutID := 0, 0
 	for i, op := range ops {
@@ -87,22 +93,40 @@ func (c *Client) newBatch(ops []Op, results []Result, atomic bool) (*transport.B
 		b.Entries = append(b.Entries, e)
 	}
 
-	repeatable := withoutID == 0 || !c.noIDs
-	if repeatable {
-		b.ID = c.NewID() // no write uses this ID: it only tells proxies that they may retry
-	}
+	b.ProxyMayRetry = withoutID == 0 || !c.noIDs
 	switch {
 	case atomic && withoutID > 0 && withoutID < writes:
 		return nil, quipu.Invalid("key", "must be set on all writes in an atomic batch, or on none")
 	case atomic:
 		b.Query = url.Values{"atomic": {"true"}}
 	case writes == 0:
-		b.MaxAge = c.maxAge
-	case len(ops) == 1 && repeatable:
+		if !slices.ContainsFunc(ops, hasPrecondition) {
+			b.MaxAge = c.maxAge
+		}
+	case len(ops) == 1 && b.ProxyMayRetry:
 		b.ShareKey = cmp.Or(ops[0].Tenant, c.tenant)
 	}
 	return b, nil
 }
+
+// checkReads rejects a read of a name that a later operation writes. A retry replays writes but runs reads again, so a get
+// before a reset would return 0, and the count would be lost. A read with a precondition is allowed as a guard.
+func (c *Client) checkReads(ops []Op) error {
+	type key struct{ tenant, name string }
+	read := make(map[key]bool)
+	for _, op := range ops {
+		k := key{cmp.Or(op.Tenant, c.tenant), op.Name}
+		switch {
+		case op.Kind.isWrite() && read[k]:
+			return quipu.Invalid("ops", "read %q before they write it, which a retry cannot repeat: use the write's Result.Old", op.Name)
+		case !op.Kind.isWrite() && !hasPrecondition(op):
+			read[k] = true
+		}
+	}
+	return nil
+}
+
+func hasPrecondition(op Op) bool { return op.IfRevision != nil || op.IfNew }
 
 // sendBatch sends b, and returns the error of the whole call.
 func (c *Client) sendBatch(ctx context.Context, b *transport.Batch) error {

@@ -106,7 +106,7 @@ func (c *Client) WithTenant(tenant string) (*Client, error) {
 
 // WithStale returns a client that allows stale reads and shares c's connections. A node serves a stale
 // read from its local state, which is faster and works during a network partition. This applies to
-// Get, Count, HasItem, listings, and non-atomic batches that only read.
+// Get, Count, HasItem, listings, and non-atomic batches that only read and have no preconditions.
 //
 // The results include every write acknowledged more than maxAge+D ago, where D is the time that the
 // leader's last message took to reach the node. If a node reports an age above maxAge, the client
@@ -124,16 +124,17 @@ func (c *Client) CloseIdle() { c.transport.CloseIdle() }
 // DeleteTenant deletes all data of the client's tenant, including its usage history and quotas. The request ID keeps a retry
 // from deleting data written after the first attempt. If it is empty, the client generates one.
 func (c *Client) DeleteTenant(ctx context.Context, id string) error {
-	return c.do(ctx, transport.Request{Method: http.MethodDelete, Path: c.tenantPath(), ID: c.idOrNew(id)}, nil, nil)
+	return c.do(ctx, transport.Request{Method: http.MethodDelete, Path: c.tenantPath(), ID: c.idOrNew(id)}, nil, nil, "replayed")
 }
 
 // Ready returns nil once a server reports that it is ready. It retries like any other call.
 func (c *Client) Ready(ctx context.Context) error {
-	return c.do(ctx, get("/readyz", nil), nil, nil)
+	return c.do(ctx, get("/readyz", nil), nil, nil, "")
 }
 
 // do sends a request that is safe to repeat. See [transport.Transport.Do].
-func (c *Client) do(ctx context.Context, r transport.Request, body, response any) error {
+func (c *Client) do(ctx context.Context, r transport.Request, body, response any, responseField string) error {
+	r.ResponseField = responseField
 	_, err := c.transport.Do(ctx, r, body, response)
 	return err
 }

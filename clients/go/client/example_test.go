@@ -2,6 +2,7 @@ package client_test
 
 import (
 	"context"
+	"crypto/rand"
 	"errors"
 	"fmt"
 	"log"
@@ -9,14 +10,12 @@ import (
 
 	"github.com/quipudb/quipu/clients/go/client"
 	"github.com/quipudb/quipu/clients/go/quipu"
-	"github.com/quipudb/quipu/internal/store"
 )
 
-func Example() {
-	address, stop := startNode() // an address such as "localhost:8080"
-	defer stop()
+// The examples need a server, so go test only compiles them. TestGoLibrary in e2e runs them, and checks what they print.
 
-	c, err := client.New(client.Config{Servers: []string{address}, Tenant: "shop"})
+func Example() {
+	c, err := client.New(client.Config{Servers: []string{"127.0.0.1:8080"}, Tenant: "shop"})
 	if err != nil {
 		log.Fatal(err)
 	}
@@ -31,30 +30,22 @@ func Example() {
 		log.Fatal(err)
 	}
 	fmt.Println("page views:", views)
-	// Output: page views: 3
+	// Prints: page views: 3
 }
 
 // Derive the request ID from the event that you count. The event then counts once, even if a message
 // queue delivers it again within the retention period.
 func ExampleClient_Do_requestID() {
-	c, stop := exampleClient()
-	defer stop()
-
+	c := exampleClient()
 	for _, order := range []string{"order-17", "order-17", "order-18"} {
-		id, err := store.ParseRequestID(order)
+		op := client.Op{Kind: client.KindAdd, Name: "orders", Value: quipu.Int(1), ID: order}
+		result, err := c.Do(context.Background(), op)
 		if err != nil {
 			log.Fatal(err)
 		}
-		result, err := c.Do(context.Background(), store.Op{
-			Kind: store.KindAdd, Name: "orders", Value: quipu.Int(1),
-			Options: &store.Options{ID: id},
-		})
-		if err != nil {
-			log.Fatal(err)
-		}
-		fmt.Printf("%s: value %d, replayed %v\n", order, result.Value.Floor(), result.Replayed)
+		fmt.Printf("%s: value %v, replayed %v\n", order, result.Value, result.Replayed)
 	}
-	// Output:
+	// Prints:
 	// order-17: value 1, replayed false
 	// order-17: value 1, replayed true
 	// order-18: value 2, replayed false
@@ -63,26 +54,22 @@ func ExampleClient_Do_requestID() {
 // A bounded add checks and consumes a quota in one step. This quota allows 100 units, and resets a
 // minute after its first use.
 func ExampleClient_Do_quota() {
-	c, stop := exampleClient()
-	defer stop()
-
-	quota := &store.Options{
-		Upper:  new(quipu.Int(100)),
-		Expiry: store.Expiry{Mode: store.ExpirySet, Cond: store.ExpiryIfNone, Ms: 60_000},
-	}
+	c := exampleClient()
+	limit := quipu.Int(100)
+	op := client.Op{Kind: client.KindAdd, Name: "quota/alice", Upper: &limit, TTLMs: 60_000, Expiry: client.ExpiryIfNone}
 	for _, units := range []int64{60, 50, 40} {
-		op := store.Op{Kind: store.KindAdd, Name: "quota/alice", Value: quipu.Int(units), Options: quota}
+		op.Value = quipu.Int(units)
 		result, err := c.Do(context.Background(), op)
 		switch {
 		case err == nil:
-			fmt.Printf("granted %d, used %d\n", units, result.Value.Floor())
+			fmt.Printf("granted %d, used %v\n", units, result.Value)
 		case errors.Is(err, quipu.ErrOutOfBounds):
-			fmt.Printf("denied %d, used %d\n", units, result.Value.Floor())
+			fmt.Printf("denied %d, used %v\n", units, result.Value)
 		default:
 			log.Fatal(err)
 		}
 	}
-	// Output:
+	// Prints:
 	// granted 60, used 60
 	// denied 50, used 60
 	// granted 40, used 100
@@ -90,14 +77,13 @@ func ExampleClient_Do_quota() {
 
 // A request must fit in the quotas of both its user and its organization.
 func ExampleClient_Consume() {
-	c, stop := exampleClient()
-	defer stop()
-
+	c := exampleClient()
 	user := quipu.Quota{Name: "exports/alice", Step: "day", Limit: quipu.Int(100)}
 	org := quipu.Quota{Name: "exports/acme", Step: "month", Limit: quipu.Int(120), StartDate: "2026-01-15"}
 	for _, units := range []int64{60, 110} {
 		result, err := c.Consume(context.Background(), c.NewID(), quipu.Int(units), user, org)
-		if denial, ok := errors.AsType[*client.QuotaError](err); ok {
+		var denial *client.QuotaError
+		if errors.As(err, &denial) {
 			fmt.Printf("%s denied %d\n", denial.Status.Name, units)
 		} else if err != nil {
 			log.Fatal(err)
@@ -105,17 +91,15 @@ func ExampleClient_Consume() {
 			fmt.Printf("granted %d, %v remaining today\n", units, result.Quotas[0].Remaining)
 		}
 	}
-	// Output:
+	// Prints:
 	// granted 60, 40 remaining today
 	// exports/alice denied 110
 }
 
 // The cost of a call is known only afterward, so the caller reserves an estimate and then settles the real amount.
 func ExampleClient_Reserve() {
-	c, stop := exampleClient()
-	defer stop()
-
-	ctx, id := context.Background(), c.NewID().String()
+	c := exampleClient()
+	ctx, id := context.Background(), c.NewID()
 	quota := quipu.Quota{Name: "tokens/alice", Step: "month", Limit: quipu.Int(10_000)}
 	r, err := c.Reserve(ctx, id, quipu.Int(4000), time.Minute, quota)
 	if err != nil {
@@ -128,29 +112,25 @@ func ExampleClient_Reserve() {
 		log.Fatal(err)
 	}
 	fmt.Printf("%s, %v remaining\n", r.State, r.Quotas[0].Remaining)
-	// Output:
+	// Prints:
 	// open, 6000 remaining
 	// settled, 8750 remaining
 }
 
 func ExampleClient_CheckQuota() {
-	c, stop := exampleClient()
-	defer stop()
-
+	c := exampleClient()
 	quota := quipu.Quota{Name: "exports/alice", Step: "day", Limit: quipu.Int(5)}
 	status, err := c.CheckQuota(context.Background(), quota)
 	if err != nil {
 		log.Fatal(err)
 	}
 	fmt.Printf("%v remaining until %s\n", status.Remaining, status.ResetAt.Format("15:04"))
-	// Output: 5 remaining until 00:00
+	// Prints: 5 remaining until 00:00
 }
 
 // A buffer counts without waiting for the server. Its increments are not durable until a flush has succeeded.
 func ExampleBuffer() {
-	c, stop := exampleClient()
-	defer stop()
-
+	c := exampleClient()
 	buffer := c.NewBuffer(client.BufferConfig{OnError: func(err error) { log.Print(err) }})
 	requests, err := buffer.Counter("requests_total", map[string]string{"job": "web", "code": "200"})
 	if err != nil {
@@ -170,22 +150,21 @@ func ExampleBuffer() {
 		log.Fatal(err)
 	}
 	fmt.Println(requests.Name(), total)
-	// Output: requests_total{code="200",job="web"} 1000
+	// Prints: requests_total{code="200",job="web"} 1000
 }
 
 // The second sale would make the stock negative, so neither of its operations is applied.
 func ExampleClient_Atomic() {
-	c, stop := exampleClient()
-	defer stop()
-
+	c := exampleClient()
 	ctx := context.Background()
 	if err := c.Set(ctx, "stock", 5); err != nil {
 		log.Fatal(err)
 	}
+	zero := quipu.Int(0)
 	for range 2 {
-		_, err := c.Atomic(ctx, []store.Op{
-			{Kind: store.KindAdd, Name: "sold", Value: quipu.Int(3)},
-			{Kind: store.KindAdd, Name: "stock", Value: quipu.Int(-3), Options: &store.Options{Lower: new(quipu.Int(0))}},
+		_, err := c.Atomic(ctx, []client.Op{
+			{Kind: client.KindAdd, Name: "sold", Value: quipu.Int(3)},
+			{Kind: client.KindAdd, Name: "stock", Value: quipu.Int(-3), Lower: &zero},
 		})
 		if errors.Is(err, quipu.ErrOutOfBounds) {
 			fmt.Println("not enough stock")
@@ -199,7 +178,7 @@ func ExampleClient_Atomic() {
 		}
 		fmt.Println(counter.Name, counter.Value)
 	}
-	// Output:
+	// Prints:
 	// not enough stock
 	// sold 3
 	// stock 2
@@ -207,9 +186,7 @@ func ExampleClient_Atomic() {
 
 // An item set counts distinct values exactly.
 func ExampleClient_AddItems() {
-	c, stop := exampleClient()
-	defer stop()
-
+	c := exampleClient()
 	ctx := context.Background()
 	if _, err := c.AddItems(ctx, "visitors", "alice", "bob", "alice"); err != nil {
 		log.Fatal(err)
@@ -219,36 +196,35 @@ func ExampleClient_AddItems() {
 		log.Fatal(err)
 	}
 	fmt.Println("unique visitors:", count)
-	// Output: unique visitors: 2
+	// Prints: unique visitors: 2
 }
 
 // A write is applied, is not applied, or has an unknown outcome. To resolve an unknown outcome, send
 // the operation again with the same request ID.
 func Example_outcomes() {
-	c, stop := exampleClient()
-	defer stop()
-
-	send := func(ctx context.Context, op store.Op) {
-		result, err := c.Do(ctx, op)
+	c := exampleClient()
+	for _, amount := range []int64{1, 2} {
+		value, err := c.Add(context.Background(), "orders", amount, client.WithID("order-17"))
+		var unknown *quipu.UnknownError
 		switch {
 		case err == nil:
-			fmt.Println("applied: value", result.Value.Floor())
-		case errors.Is(err, quipu.ErrUnknown):
-			fmt.Println("unknown: retry with the same request ID")
+			fmt.Println("applied: value", value)
+		case errors.As(err, &unknown):
+			fmt.Println("unknown: retry with the ID", unknown.ID)
 		default:
 			fmt.Println("not applied:", err)
 		}
 	}
-
-	ctx := context.Background()
-	op := store.Op{Kind: store.KindAdd, Name: "orders", Value: quipu.Int(1), Options: &store.Options{ID: c.NewID()}}
-	send(loseResponse(ctx), op) // simulates a timeout after the request was sent
-	send(ctx, op)
-
-	op.Value = quipu.Int(2) // a different operation needs a new ID
-	send(ctx, op)
-	// Output:
-	// unknown: retry with the same request ID
+	// Prints:
 	// applied: value 1
 	// not applied: the request ID was already used for a different operation on this name
+}
+
+// exampleClient returns a client for a new tenant.
+func exampleClient() *client.Client {
+	c, err := client.New(client.Config{Servers: []string{"127.0.0.1:8080"}, Tenant: rand.Text()})
+	if err != nil {
+		log.Fatal(err)
+	}
+	return c
 }

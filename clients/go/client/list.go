@@ -92,7 +92,7 @@ func paginate[E any](ctx context.Context, c *Client, first transport.Request, fi
 			var page map[string]json.RawMessage
 			var entries []E
 			var cursor string
-			err := c.do(ctx, r, nil, &page)
+			err := c.do(ctx, r, nil, &page, field)
 			if err == nil {
 				err = errors.Join(json.Unmarshal(page[field], &entries), json.Unmarshal(page["cursor"], &cursor))
 			}

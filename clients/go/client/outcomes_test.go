@@ -12,7 +12,6 @@ import (
 
 	"github.com/quipudb/quipu/clients/go/client"
 	"github.com/quipudb/quipu/clients/go/quipu"
-	"github.com/quipudb/quipu/internal/store"
 )
 
 // scriptedHandler serves the given responses in order, and then repeats the last one. Each response is
@@ -31,7 +30,7 @@ func scriptedHandler(attempts *atomic.Int32, responses []string) http.HandlerFun
 		for code := range strings.FieldsSeq(response) {
 			switch code {
 			case "ok":
-				rows = append(rows, `{"outcome":"applied","value":7,"changed":true}`)
+				rows = append(rows, `{"outcome":"applied","value":7}`)
 			default:
 				rows = append(rows, `{"outcome":"ignored","error":{"type":"urn:quipu:problem:`+code+`"}}`)
 			}
@@ -40,28 +39,33 @@ func scriptedHandler(attempts *atomic.Int32, responses []string) http.HandlerFun
 	}
 }
 
+func serveScript(t *testing.T, responses ...string) string {
+	return serve(t, scriptedHandler(new(atomic.Int32), responses))
+}
+
 // TestMixedOutcomes checks that each operation's final result accounts for all attempts. It also
-// checks that a batch without request IDs is not resent if any part may have been applied.
+// checks that a write without a request ID is not resent if it may have been applied.
 func TestMixedOutcomes(t *testing.T) {
 	for _, row := range []struct {
 		ids       bool   // whether the client generates request IDs
 		responses string // one per attempt; the call is canceled after the last
-		want      string // the code of each result, or the code of the error
+		want      string // the code of each result
 	}{
-		{true, "ok deadline, deadline deadline", "ok deadline"},
-		{true, "ok deadline, deadline ok", "ok ok"},
-		{true, "ok deadline, unknown unknown", "ok unknown"},
-		{true, "deadline unknown, deadline deadline", "unknown unknown"},
+		{true, "ok deadline, deadline", "ok deadline"},
+		{true, "ok deadline, ok", "ok ok"},
+		{true, "ok deadline, unknown", "ok unknown"},
+		{true, "ok deadline, ok ok", "ok unknown"}, // too many results
+		{true, "deadline unknown, deadline deadline", "deadline unknown"},
 		{true, "ok deadline, lost", "ok unknown"},
 		{true, "ok deadline, 429", "ok busy"},
 		{true, "ok deadline, 403", "ok forbidden"},
 		{true, "ok unknown, 403", "ok unknown"},
 		{true, "lost, ok out-of-bounds", "ok unknown"},
-		{true, "lost, 403", "unknown"},
-		{true, "deadline deadline, 403", "forbidden"},
+		{true, "lost, 403", "unknown unknown"},
+		{true, "deadline deadline, 403", "forbidden forbidden"},
 		{false, "deadline unknown", "deadline unknown"},
 		{false, "unknown deadline", "unknown deadline"},
-		{false, "ok deadline", "ok deadline"},
+		{false, "ok deadline, ok", "ok ok"},
 		{false, "deadline out-of-bounds, ok ok", "ok ok"},
 	} {
 		var attempts atomic.Int32
@@ -77,20 +81,22 @@ func TestMixedOutcomes(t *testing.T) {
 			}
 			cancel()
 		}})
-		results, err := c.Batch(ctx, []store.Op{
-			{Kind: store.KindAdd, Name: "a", Value: quipu.Int(1)},
-			{Kind: store.KindAdd, Name: "b", Value: quipu.Int(1)},
+		results, err := c.Batch(ctx, []client.Op{
+			{Kind: client.KindAdd, Name: "a", Value: quipu.Int(1)},
+			{Kind: client.KindAdd, Name: "b", Value: quipu.Int(1)},
 		})
 		cancel()
 		var got []string
 		for _, r := range results {
-			got = append(got, r.Code.String())
-			if r.Code == quipu.CodeOK && r.Value != quipu.Int(7) {
+			got = append(got, codeOf(r.Err).String())
+			if r.Err == nil && r.Value != quipu.Int(7) {
 				t.Errorf("ids=%v, %s: got value %d, want 7", row.ids, row.responses, r.Value.Floor())
 			}
 		}
-		if e := (*quipu.Error)(nil); errors.As(err, &e) {
-			got = append(got, e.Code.String())
+		unknown, failed := slices.Contains(got, "unknown"), row.want != "ok ok"
+		inPart := failed && (unknown || slices.Contains(got, "ok"))
+		if (err != nil) != failed || errors.Is(err, quipu.ErrUnknown) != unknown || errors.As(err, new(*client.BatchError)) != inPart {
+			t.Errorf("ids=%v, %s: got the error %#v for the results %v", row.ids, row.responses, err, got)
 		}
 		if want := strings.Fields(row.want); !slices.Equal(got, want) || int(attempts.Load()) != len(responses) {
 			t.Errorf("ids=%v, %s: got %v after %d attempts, want %v", row.ids, row.responses, got, attempts.Load(), want)
@@ -101,12 +107,11 @@ func TestMixedOutcomes(t *testing.T) {
 // TestUnknownTakesPriority checks that an error covering several operations is ErrUnknown if any of
 // them has an unknown outcome.
 func TestUnknownTakesPriority(t *testing.T) {
-	var attempts atomic.Int32
-	c := newClient(t, client.Config{NoIDs: true, Servers: []string{serve(t, scriptedHandler(&attempts, []string{"ok deadline unknown"}))}})
+	c := newClient(t, client.Config{NoIDs: true, Servers: []string{serveScript(t, "ok deadline unknown")}})
 	if n, err := c.AddItems(t.Context(), "s", "x", "y", "z"); n != 1 || !errors.Is(err, quipu.ErrUnknown) {
 		t.Errorf("AddItems: got %d, %v; want 1 and ErrUnknown", n, err)
 	}
-	ops := slices.Repeat([]store.Op{{Kind: store.KindAddItem, Name: "s", Member: "x"}}, 3)
+	ops := slices.Repeat([]client.Op{{Kind: client.KindAddItem, Name: "s", Member: "x"}}, 3)
 	if _, err := c.Atomic(t.Context(), ops); !errors.Is(err, quipu.ErrUnknown) {
 		t.Errorf("Atomic: got %v, want ErrUnknown", err)
 	}
@@ -119,9 +124,8 @@ func TestLostReads(t *testing.T) {
 		"get":   func(ctx context.Context, c *client.Client) error { _, err := c.Get(ctx, "n"); return err },
 		"count": func(ctx context.Context, c *client.Client) error { _, err := c.Count(ctx, "n"); return err },
 	} {
-		var attempts atomic.Int32
 		ctx, cancel := context.WithCancel(t.Context())
-		server := serve(t, scriptedHandler(&attempts, []string{"lost"}))
+		server := serveScript(t, "lost")
 		c := newClient(t, client.Config{Servers: []string{server}, OnRetry: func(error) { cancel() }})
 		if err := read(ctx, c); !errors.Is(err, quipu.ErrNotReady) {
 			t.Errorf("%s: got %v, want ErrNotReady", name, err)

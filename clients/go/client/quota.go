@@ -161,7 +161,7 @@ func (c *Client) SetQuotaUsage(
 	if ifUsed != nil {
 		fields["ifUsed"] = *ifUsed
 	}
-	err := c.correctQuota(ctx, http.MethodPut, id, quipu.Quota{Name: name, Step: step}, fields, &status)
+	err := c.correctQuota(ctx, http.MethodPut, id, quipu.Quota{Name: name, Step: step}, fields, &status, "used")
 	return status, err
 }
 
@@ -169,17 +169,19 @@ func (c *Client) SetQuotaUsage(
 // open reservation, the error matches [quipu.ErrReservationOpen]. id is as for [Client.Consume].
 func (c *Client) DeleteQuota(ctx context.Context, id, name, step string) (existed bool, err error) {
 	var response struct{ Deleted bool }
-	err = c.correctQuota(ctx, http.MethodDelete, id, quipu.Quota{Name: name, Step: step}, nil, &response)
+	err = c.correctQuota(ctx, http.MethodDelete, id, quipu.Quota{Name: name, Step: step}, nil, &response, "deleted")
 	return response.Deleted, err
 }
 
-func (c *Client) correctQuota(ctx context.Context, method, id string, q quipu.Quota, body, response any) error {
+func (c *Client) correctQuota(
+	ctx context.Context, method, id string, q quipu.Quota, body, response any, responseField string,
+) error {
 	if err := quipu.ValidateName(q.Name); err != nil {
 		return err
 	}
 	r := transport.Request{Method: method, Path: c.tenantPath("quotas", q.Name), ID: c.idOrNew(id)}
 	r.Query = url.Values{"step": {q.Step}}
-	return c.do(ctx, r, body, response)
+	return c.do(ctx, r, body, response, responseField)
 }
 
 // CheckQuota returns the status of the current period. It changes nothing. Like the other reads of quotas and reservations,
@@ -193,7 +195,7 @@ func (c *Client) CheckQuota(ctx context.Context, q quipu.Quota) (quipu.QuotaStat
 	if q.StartDate != "" {
 		query.Set("startDate", q.StartDate)
 	}
-	err := c.do(ctx, get(c.tenantPath("quotas", q.Name), query), nil, &status)
+	err := c.do(ctx, get(c.tenantPath("quotas", q.Name), query), nil, &status, "used")
 	return status, err
 }
 
@@ -216,7 +218,7 @@ func (c *Client) QuotasNearLimit(ctx context.Context, prefix string, minShare qu
 // Reservation returns a reservation in any state, or an error that matches [quipu.ErrNoReservation].
 func (c *Client) Reservation(ctx context.Context, id string) (quipu.Reservation, error) {
 	var out quipu.Reservation
-	err := c.do(ctx, get(c.tenantPath("reservations", id), nil), nil, &out)
+	err := c.do(ctx, get(c.tenantPath("reservations", id), nil), nil, &out, "state")
 	return out, err
 }
 

@@ -68,7 +68,7 @@ func (c *Client) Usage(ctx context.Context, q UsageQuery) (quipu.Usage, error) {
 	rows, closed := []quipu.UsageRow{}, true
 	for query := q.values(); ; {
 		var page quipu.Usage
-		if err := c.do(ctx, get(c.tenantPath("usage"), query), nil, &page); err != nil {
+		if err := c.do(ctx, get(c.tenantPath("usage"), query), nil, &page, "rows"); err != nil {
 			return quipu.Usage{}, err
 		}
 		closed = closed && page.Closed
@@ -86,7 +86,7 @@ func (c *Client) Usage(ctx context.Context, q UsageQuery) (quipu.Usage, error) {
 // It is idempotent, and cannot be undone. If a later time is already closed, the error matches [quipu.ErrPrecondition].
 func (c *Client) CloseUsage(ctx context.Context, before string) (quipu.Calendar, error) {
 	var calendar quipu.Calendar
-	err := c.do(ctx, put(c.tenantPath("usage", "closed")), map[string]string{"before": before}, &calendar)
+	err := c.do(ctx, put(c.tenantPath("usage", "closed")), map[string]string{"before": before}, &calendar, "timeZone")
 	return calendar, err
 }
 
@@ -96,7 +96,7 @@ func (c *Client) EraseSubject(ctx context.Context, subject string) error {
 	if subject == "" {
 		return quipu.Invalid("subject", "is empty")
 	}
-	return c.do(ctx, transport.Request{Method: http.MethodDelete, Path: c.tenantPath("subjects", subject)}, nil, nil)
+	return c.do(ctx, transport.Request{Method: http.MethodDelete, Path: c.tenantPath("subjects", subject)}, nil, nil, "erased")
 }
 
 // UsageNames iterates over the names that have history and start with prefix, fetching pages as needed. It stops after
@@ -108,7 +108,7 @@ func (c *Client) UsageNames(ctx context.Context, prefix string) iter.Seq2[quipu.
 // TimeZone returns the tenant's time zone. It changes nothing.
 func (c *Client) TimeZone(ctx context.Context) (quipu.Calendar, error) {
 	var calendar quipu.Calendar
-	err := c.do(ctx, get(c.tenantPath("time-zone"), nil), nil, &calendar)
+	err := c.do(ctx, get(c.tenantPath("time-zone"), nil), nil, &calendar, "timeZone")
 	return calendar, err
 }
 
@@ -116,6 +116,6 @@ func (c *Client) TimeZone(ctx context.Context) (quipu.Calendar, error) {
 // the tenant already has another time zone, the error matches [quipu.ErrPrecondition].
 func (c *Client) SetTimeZone(ctx context.Context, name string) (quipu.Calendar, error) {
 	var calendar quipu.Calendar
-	err := c.do(ctx, put(c.tenantPath("time-zone")), map[string]string{"timeZone": name}, &calendar)
+	err := c.do(ctx, put(c.tenantPath("time-zone")), map[string]string{"timeZone": name}, &calendar, "timeZone")
 	return calendar, err
 }

@@ -2,6 +2,7 @@ package client_test
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"log"
 
@@ -11,30 +12,27 @@ import (
 
 // Derive each ID from the thing that you count. The event then counts once, however often it is sent.
 func ExampleClient_SendEvents() {
-	c, stop := exampleClient()
-	defer stop()
-
-	results, err := c.SendEvents(context.Background(),
-		quipu.Event{ID: "order-17", Name: "revenue", Value: new(quipu.Int(20))},
-		quipu.Event{ID: "order-17", Name: "revenue", Value: new(quipu.Int(20))},
-		quipu.Event{ID: "order-17", Name: "revenue", Value: new(quipu.Int(99))},
-	)
-	if err != nil {
-		log.Fatal(err)
+	c := exampleClient()
+	for _, amount := range []quipu.Decimal{quipu.Int(20), quipu.Int(20), quipu.Int(99)} {
+		results, err := c.SendEvents(context.Background(), quipu.Event{ID: "order-17", Name: "revenue", Value: &amount})
+		var rejection *client.EventError
+		switch {
+		case err == nil:
+			fmt.Println("counted, duplicate:", results[0].Duplicate)
+		case errors.As(err, &rejection):
+			fmt.Println("rejected:", rejection.Reason)
+		default:
+			log.Fatal(err)
+		}
 	}
-	for _, r := range results { // a rejected event is not an error
-		fmt.Println(r.Status, r.Counted())
-	}
-	// Output:
-	// accepted true
-	// duplicate true
-	// rejected false
+	// Prints:
+	// counted, duplicate: false
+	// counted, duplicate: true
+	// rejected: conflict
 }
 
 func ExampleClient_Usage() {
-	c, stop := exampleClient()
-	defer stop()
-
+	c := exampleClient()
 	ctx := context.Background()
 	if _, err := c.SetTimeZone(ctx, "Asia/Kolkata"); err != nil { // before the first event
 		log.Fatal(err)
@@ -53,5 +51,5 @@ func ExampleClient_Usage() {
 	for _, row := range usage.Rows {
 		fmt.Println(row.Value, "distinct users since", row.Start.Format("day 2, 15:04 -07:00"))
 	}
-	// Output: 2 distinct users since day 1, 00:00 +05:30
+	// Prints: 2 distinct users since day 1, 00:00 +05:30
 }

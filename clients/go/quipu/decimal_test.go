@@ -1,6 +1,8 @@
 package quipu
 
 import (
+	"bytes"
+	"encoding/gob"
 	"encoding/json"
 	"errors"
 	"math"
@@ -16,7 +18,7 @@ var (
 	maxDecimal = Decimal{math.MaxInt64, FractionScale - 1}
 )
 
-// parseCases maps the input of ParseDecimal to its result, or to "" for an error.
+// parseCases maps the input of RoundDecimal to its result, or to "" for an error.
 var parseCases = map[string]string{
 	"0": "0", "-0": "0", "-0.0": "0", "+7": "7", "007": "7", "1.": "1", ".5": "0.5", "-.25": "-0.25", "1.500": "1.5",
 	"1.5e-3": "0.0015", "1E2": "100", "1e+18": "1000000000000000000", "100.0": "100", "-10.5": "-10.5",
@@ -38,11 +40,22 @@ var parseCases = map[string]string{
 	"0x10": "", "0x1p-2": "", "NaN": "", "Inf": "", "-Infinity": "", "１": "", strings.Repeat("0", maxDecimalBytes+1): "",
 }
 
-func TestParseDecimal(t *testing.T) {
+func TestRoundDecimal(t *testing.T) {
 	for s, want := range parseCases {
-		d, err := ParseDecimal(s)
+		d, err := RoundDecimal(s)
 		if want == "" && !errors.Is(err, ErrInvalid) || want != "" && (err != nil || d.String() != want) {
-			t.Errorf("ParseDecimal(%q) = %v, %v; want %q", s, d, err, want)
+			t.Errorf("RoundDecimal(%q) = %v, %v; want %q", s, d, err, want)
+		}
+	}
+}
+
+func TestParseDecimalNeverRounds(t *testing.T) {
+	for s, exact := range map[string]bool{
+		"1e-18": true, "0.1000000000000000000000": true, "10e-19": true, "0e-400": true,
+		"1e-19": false, "1e-20": false, "-1e-400": false, "1.0000000000000000001": false, "0.9999999999999999999": false,
+	} {
+		if d, err := ParseDecimal(s); (err == nil) != exact {
+			t.Errorf("ParseDecimal(%q) = %v, %v; want success: %v", s, d, err, exact)
 		}
 	}
 }
@@ -65,10 +78,10 @@ func checkUnits(t *testing.T, d Decimal, ok bool, want *big.Int) {
 var numberPattern = regexp.MustCompile(`^([+-]?(?:\d+\.?\d*|\.\d+))(?:[eE]([+-]?\d+))?$`)
 
 // referenceUnits parses a number with math/big, and returns its units, rounded half to even.
-func referenceUnits(s string) (n *big.Int, ok bool) {
+func referenceUnits(s string) (n *big.Int, exact, ok bool) {
 	match := numberPattern.FindStringSubmatch(s)
 	if match == nil || len(s) > maxDecimalBytes {
-		return nil, false
+		return nil, false, false
 	}
 	// Beyond 1,000, the exponent no longer affects the result. Atoi clamps, and returns 0 for "".
 	exponent, _ := strconv.Atoi(match[2])
@@ -77,7 +90,7 @@ func referenceUnits(s string) (n *big.Int, ok bool) {
 	if c := remainder.Lsh(remainder, 1).Cmp(x.Denom()); c > 0 || c == 0 && n.Bit(0) == 1 {
 		n.Add(n, big.NewInt(1))
 	}
-	return n, true
+	return n, x.IsInt(), true
 }
 
 func FuzzParseDecimal(f *testing.F) {
@@ -85,11 +98,18 @@ func FuzzParseDecimal(f *testing.F) {
 		f.Add(s)
 	}
 	f.Fuzz(func(t *testing.T, s string) {
-		d, err := ParseDecimal(s)
-		if want, ok := referenceUnits(s); ok {
+		d, err := RoundDecimal(s)
+		want, exact, ok := referenceUnits(s)
+		if ok {
 			checkUnits(t, d, err == nil, want)
 		} else if err == nil {
-			t.Fatalf("ParseDecimal(%q) = %v, want an error", s, d)
+			t.Fatalf("RoundDecimal(%q) = %v, want an error", s, d)
+		}
+		if err != nil || !exact {
+			d, err = Decimal{}, ErrInvalid
+		}
+		if got, gotErr := ParseDecimal(s); got != d || !errors.Is(gotErr, err) {
+			t.Fatalf("ParseDecimal(%q) = %v, %v; want %v, %v", s, got, gotErr, d, err)
 		}
 	})
 }
@@ -103,7 +123,7 @@ func FuzzRoundFloat(f *testing.F) {
 	}
 	f.Fuzz(func(t *testing.T, x float64) {
 		d, err := RoundFloat(x)
-		if want, ok := referenceUnits(strconv.FormatFloat(x, 'g', -1, 64)); ok {
+		if want, _, ok := referenceUnits(strconv.FormatFloat(x, 'g', -1, 64)); ok {
 			checkUnits(t, d, err == nil, want)
 		} else if !errors.Is(err, ErrInvalid) {
 			t.Fatalf("RoundFloat(%v) = %v, %v; want ErrInvalid", x, d, err)
@@ -125,13 +145,6 @@ func FuzzDecimal(f *testing.F) {
 		checkUnits(t, sum, ok, new(big.Int).Add(units(d), units(e)))
 		difference, ok := d.Sub(e)
 		checkUnits(t, difference, ok, new(big.Int).Sub(units(d), units(e)))
-		r := Result{Value: d, Old: e}
-		if !ok { // the whole part is clamped
-			difference.floor = map[int]int64{-1: math.MinInt64, 1: math.MaxInt64}[d.Cmp(e)]
-		}
-		if r.Delta() != difference {
-			t.Errorf("got a delta of %v from %v to %v, want %v", r.Delta(), e, d, difference)
-		}
 		if d.Cmp(e) != units(d).Cmp(units(e)) || d.Sign() != units(d).Sign() {
 			t.Errorf("%v and %v: got Cmp %d and Sign %d", d, e, d.Cmp(e), d.Sign())
 		}
@@ -167,23 +180,30 @@ func TestDecimalJSON(t *testing.T) {
 	if got, err := json.Marshal(values); string(got) != want || err != nil {
 		t.Errorf("got %s, %v; want %s", got, err, want)
 	}
-	for _, invalid := range []string{`true`, `""`, `"NaN"`, `"null"`, `[1]`, `{}`, `1e19`} {
+	for _, invalid := range []string{`true`, `""`, `"NaN"`, `"null"`, `[1]`, `{}`, `1e19`, `1e-19`} {
 		if err := json.Unmarshal([]byte(invalid), new(Decimal)); !errors.Is(err, ErrInvalid) {
 			t.Errorf("%s: got error %v, want ErrInvalid", invalid, err)
 		}
 	}
 }
 
-func TestValidateFractions(t *testing.T) {
-	for name, op := range map[string]Op{
-		"fraction of 1":              {Kind: KindAdd, Value: Decimal{fraction: FractionScale}},
-		"bound with a fraction of 1": {Kind: KindAdd, Options: &Options{Upper: &Decimal{fraction: FractionScale}}},
-		"fraction for delete":        {Kind: KindDelete, Value: Decimal{fraction: 1}},
-		"lower above upper":          {Kind: KindAdd, Options: &Options{Lower: &Decimal{fraction: 2}, Upper: &Decimal{fraction: 1}}},
-	} {
-		op.Tenant, op.Name = DefaultTenant, "x"
-		if err := op.Validate(); !errors.Is(err, ErrInvalid) {
-			t.Errorf("%s: got error %v, want ErrInvalid", name, err)
-		}
+func TestDecimalGob(t *testing.T) {
+	want := [...]Decimal{{}, {-1, 1}, minDecimal, maxDecimal}
+	var got [len(want)]Decimal
+	var stream bytes.Buffer
+	if err := gob.NewEncoder(&stream).Encode(want); err != nil {
+		t.Fatal(err)
 	}
+	if err := gob.NewDecoder(&stream).Decode(&got); err != nil || got != want {
+		t.Errorf("got %v, %v; want %v", got, err, want)
+	}
+}
+
+func TestNewDecimalRejectsLargeFraction(t *testing.T) {
+	defer func() {
+		if recover() == nil {
+			t.Error("NewDecimal accepted a fraction of 1")
+		}
+	}()
+	NewDecimal(0, FractionScale)
 }

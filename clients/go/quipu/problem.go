@@ -31,6 +31,9 @@ type Problem struct {
 // Err returns p as an error. An unrecognized type has the code [CodeUnknown], which is the safe assumption.
 func (p *Problem) Err() *Error {
 	e := &Error{Code: CodeUnknown, Message: p.Detail, Field: p.Field}
+	if p.Outcome == Unknown.String() {
+		return e
+	}
 	switch p.Type {
 	case ProblemNotFound:
 		return Invalid("path", "was not found: %s", p.Detail)

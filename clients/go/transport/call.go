@@ -29,6 +29,9 @@ type Request struct {
 	ID string
 	// MaxAge, if not nil, requests a stale read. If a server's data is older, the next server is tried.
 	MaxAge *time.Duration
+	// ResponseField, if not empty, is a JSON field that a successful response to [Transport.Do] must have. Without this
+	// check, the status 200 from another service would look like an applied write or an empty report.
+	ResponseField string
 }
 
 // Batch is a request whose body is a list of entries, and whose response has one result for each.
@@ -37,6 +40,10 @@ type Batch struct {
 	// Field names the JSON field that holds the entries. The results are then in the field "results". If it is empty,
 	// the request and the response are arrays.
 	Field string
+	// ProxyMayRetry gives each request a new Idempotency-Key, which tells proxies that they may repeat it. Each write must
+	// then have an ID in its body. No key is used twice, because a gateway may cache the response by it, and the next
+	// request may have other entries.
+	ProxyMayRetry bool
 	// ShareKey, if not empty, allows this batch to share a request with others that have the same key, path and query.
 	// Each of its writes must then have an ID in its body.
 	ShareKey string
@@ -71,6 +78,9 @@ func (t *Transport) Do(ctx context.Context, r Request, body, response any) (repe
 		}
 	}
 	e.Decode = func(payload []byte) error {
+		if r.ResponseField != "" && !hasField(payload, r.ResponseField) {
+			return Malformed(payload)
+		}
 		if response != nil && json.Unmarshal(payload, response) != nil {
 			return Malformed(payload)
 		}
@@ -85,6 +95,11 @@ func (t *Transport) Do(ctx context.Context, r Request, body, response any) (repe
 	return e.maybeApplied, e.Err
 }
 
+func hasField(payload []byte, name string) bool {
+	var fields map[string]json.RawMessage
+	return json.Unmarshal(payload, &fields) == nil && fields[name] != nil
+}
+
 // DoBatch sends b, and sets the Err of each entry.
 func (t *Transport) DoBatch(ctx context.Context, b *Batch) {
 	entries := make([]*Entry, len(b.Entries))
@@ -93,7 +108,7 @@ func (t *Transport) DoBatch(ctx context.Context, b *Batch) {
 	}
 	target := t.target(&b.Request)
 	t.call(ctx, entries, func(ctx context.Context, server string, pending []*Entry) reply {
-		m := message{server: server, target: target, request: b.Request, field: b.Field}
+		m := message{server: server, target: target, request: b.Request, field: b.Field, proxyMayRetry: b.ProxyMayRetry}
 		for _, e := range pending {
 			m.bodies = append(m.bodies, e.Body)
 		}

@@ -3,6 +3,7 @@ package transport
 import (
 	"bytes"
 	"context"
+	"crypto/rand"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -74,6 +75,7 @@ type message struct {
 	server, target string
 	request        Request
 	field          string // see Batch.Field
+	proxyMayRetry  bool   // see Batch.ProxyMayRetry
 	bodies         [][]byte
 }
 
@@ -101,6 +103,9 @@ func (t *Transport) sendEntries(ctx context.Context, m message) reply {
 	prefix, suffix, into := "[", "]", any(&response.Results)
 	if m.field != "" {
 		prefix, suffix, into = `{"`+m.field+`":[`, "]}", &response
+	}
+	if m.proxyMayRetry {
+		m.request.ID = rand.Text()
 	}
 	body := slices.Concat([]byte(prefix), bytes.Join(m.bodies, []byte(",")), []byte(suffix))
 	reply, payload := t.send(ctx, m.server, m.target, &m.request, body)

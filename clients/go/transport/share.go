@@ -10,7 +10,7 @@ import (
 
 // Concurrent calls share requests, as in TigerBeetle's clients and in Nagle's algorithm (RFC 896). An attempt is sent at once
 // if few requests are in flight. Otherwise it joins a group, which is sent when one of those requests ends, when the group
-// is full, or after maxGroupWait.
+// has no room for the next attempt, or after maxGroupWait.
 //
 // Only single attempts are shared. Each call keeps its own deadline, retries and outcome.
 
@@ -18,8 +18,9 @@ const (
 	maxInFlight = 2
 	// maxGroupEntries is the server's limit for quota requests.
 	maxGroupEntries = 100
-	// maxGroupBytes keeps a request within a proxy's buffer, so that the proxy can retry it.
-	maxGroupBytes = 32 << 10
+	// maxGroupBytes keeps a request within a proxy's buffer, so that the proxy can retry it. It leaves room for
+	// the longest text around the entries.
+	maxGroupBytes = 32<<10 - len(`{"requests":[]}`)
 	// maxGroupWait keeps requests to a hung node from holding up the calls that a proxy would send to another node.
 	maxGroupWait = 100 * time.Millisecond
 )
@@ -121,6 +122,8 @@ func (s *sharer) leave(g *group, m *member, cause error) error {
 	defer s.mu.Unlock()
 	g.members = slices.DeleteFunc(g.members, func(other *member) bool { return other == m })
 	if g.abort == nil {
+		g.entries -= len(m.message.bodies)
+		g.bytes -= m.message.size()
 		return notSent(cause)
 	}
 	if len(g.members) == 0 {

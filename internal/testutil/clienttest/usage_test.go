@@ -1,12 +1,22 @@
-package client_test
+package clienttest
 
 import (
+	"errors"
 	"net/http"
 	"net/http/httptest"
 	"testing"
 
+	"github.com/quipudb/quipu/clients/go/client"
 	"github.com/quipudb/quipu/clients/go/quipu"
 )
+
+// rejection returns the reason of an EventError, or "" for any other error.
+func rejection(err error) string {
+	if e, ok := errors.AsType[*client.EventError](err); ok {
+		return e.Reason
+	}
+	return ""
+}
 
 // TestEventsAfterRetry checks that the results account for an earlier attempt by the client or by a load balancer.
 func TestEventsAfterRetry(t *testing.T) {
@@ -22,11 +32,16 @@ func TestEventsAfterRetry(t *testing.T) {
 		})
 		events := []quipu.Event{{ID: "1", Name: "c"}, {ID: "1", Name: "c", Subject: "other"}, {ID: "2", Name: "c", Item: "x"}}
 		got, err := s.client.SendEvents(t.Context(), events...)
-		must(t, err)
-		if !got[0].Counted() || got[1].Status != quipu.EventRejected || got[2].Status != quipu.EventUnknown {
-			t.Errorf("by balancer %v: got %+v; want counted, rejected and unknown", byBalancer, got)
+		if got[0].Err != nil || got[0].Duplicate == byBalancer || !isBatchError(err) || !errors.Is(err, quipu.ErrUnknown) {
+			t.Errorf("by balancer %v: got %+v, %v; want the first event counted, and an unknown outcome", byBalancer, got, err)
 		}
-		if got, err := s.client.SendEvents(t.Context(), events[2]); err != nil || got[0].Status != quipu.EventRejected {
+		for _, r := range got[1:] {
+			unknown, ok := errors.AsType[*quipu.UnknownError](r.Err)
+			if !ok || unknown.ID != r.ID || rejection(r.Err) != "" || rejection(unknown.Cause) == "" {
+				t.Errorf("by balancer %v: got %+v, want an unknown outcome whose cause is a rejection", byBalancer, r)
+			}
+		}
+		if got, err := s.client.SendEvents(t.Context(), events[2]); rejection(err) != "wrong-kind" {
 			t.Errorf("without a retry: got %+v, %v; want rejected", got, err)
 		}
 	}

@@ -1,0 +1,125 @@
+package clienttest
+
+import (
+	"errors"
+	"fmt"
+	"net/http"
+	"net/http/httptest"
+	"testing"
+	"time"
+
+	"github.com/quipudb/quipu/clients/go/client"
+	"github.com/quipudb/quipu/clients/go/quipu"
+)
+
+// TestQuotaLostResponse loses each response, and ends the period before the client retries.
+func TestQuotaLostResponse(t *testing.T) {
+	ctx, s := t.Context(), newFaultyServer(t)
+	loseResponse := func(w http.ResponseWriter, r *http.Request) {
+		s.api.ServeHTTP(httptest.NewRecorder(), r)
+		s.advance(time.Minute)
+		panic(http.ErrAbortHandler)
+	}
+	q, start := quipu.Quota{Name: "a/..", Step: "minute", Limit: quipu.Int(10)}, time.UnixMilli(s.nowMs.Load())
+	s.intercept(loseResponse)
+	got, err := s.client.Consume(ctx, "", quipu.Int(4), q)
+	if err != nil || !got.Replayed || !got.Quotas[0].Period.Equal(start) || got.Quotas[0].Remaining != quipu.Int(6) {
+		t.Errorf("consume: got %+v, %v; want the original result", got, err)
+	}
+	if got, err := s.client.WithStale(time.Minute).CheckQuota(ctx, q); err != nil || got.Remaining != q.Limit {
+		t.Errorf("check: got %+v, %v; want an unused period", got, err)
+	}
+	s.intercept(loseResponse)
+	if r, err := s.client.Reserve(ctx, "..", quipu.Int(5), 0, q); err != nil || !r.Replayed || r.Quotas[0].Reserved != quipu.Int(5) {
+		t.Errorf("reserve: got %+v, %v; want 5 reserved once", r, err)
+	}
+	s.intercept(loseResponse)
+	if r, err := s.client.Settle(ctx, "..", quipu.Int(3)); err != nil || !r.Replayed || r.Quotas[0].Used != quipu.Int(3) {
+		t.Errorf("settle: got %+v, %v; want 3 settled once", r, err)
+	}
+	s.intercept(loseResponse)
+	r, err := s.client.Reserve(ctx, "short", quipu.Int(5), time.Second, q)
+	if !isUnknownAfter(err, quipu.ErrReservationClosed) || r.State != quipu.ReservationExpired {
+		t.Errorf("reserve with a short timeout: got %+v, %v; want an expired reservation", r, err)
+	}
+
+	credits := quipu.Quota{Name: "..", Step: "total", Limit: quipu.Int(900), Amount: new(quipu.Int(500))}
+	_, err = s.client.Consume(ctx, "", quipu.Int(0), credits)
+	must(t, err)
+	s.intercept(loseResponse)
+	if got, err := s.client.SetQuotaUsage(ctx, "", "..", "total", quipu.Int(7), nil); err != nil || got.Remaining != quipu.Int(893) {
+		t.Errorf("set: got %+v, %v; want 893 remaining", got, err)
+	}
+	s.intercept(loseResponse)
+	if existed, err := s.client.DeleteQuota(ctx, "", "..", "total"); err != nil || !existed {
+		t.Errorf("delete: got %t, %v; want the original result", existed, err)
+	}
+
+	noIDs := newClient(t, client.Config{Servers: s.client.Servers(), NoIDs: true, Now: func() time.Time { return start }})
+	s.intercept(loseResponse)
+	if got, err := noIDs.Consume(ctx, "", quipu.Int(1), q); err != nil || !got.Replayed {
+		t.Errorf("with NoIDs, which does not affect quotas: got %+v, %v; want the original result", got, err)
+	}
+}
+
+func TestQuotaDenial(t *testing.T) {
+	ctx, s := t.Context(), newFaultyServer(t)
+	c := newClient(t, client.Config{Servers: s.client.Servers(), OnRetry: func(err error) { t.Errorf("retried after %v", err) }})
+	org, user := quipu.Quota{Name: "org", Step: "day", Limit: quipu.Int(99)}, quipu.Quota{Name: "user", Step: "hour", Limit: quipu.Int(10)}
+	_, err := c.Consume(ctx, s.client.NewID(), quipu.Int(8), org, user)
+	must(t, err)
+	id := s.client.NewID()
+	_, err = c.Consume(ctx, id, quipu.Int(3), org, user)
+	denial, ok := errors.AsType[*client.QuotaError](err)
+	if !ok || outcome(t, err) != quipu.NotApplied || denial.Status.Name != "user" || denial.Status.Remaining != quipu.Int(2) {
+		t.Errorf("got %+v, %v; want a denial by the user's quota with 2 remaining", denial, err)
+	}
+
+	// A lost request may still arrive in the next period.
+	s.intercept(func(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) })
+	_, err = s.client.Consume(ctx, id, quipu.Int(3), user)
+	if !isUnknownAfter(err, quipu.ErrQuotaExceeded) || errors.As(err, &denial) {
+		t.Errorf("after a lost request: got %v, want a denial with an unknown outcome", err)
+	}
+
+	// The response of another server is not an admission.
+	s.intercept(func(w http.ResponseWriter, _ *http.Request) { w.Write([]byte("{}")) })
+	if _, err := s.client.Reserve(ctx, "r", quipu.Int(3), 0, user); !isUnknownAfter(err, quipu.ErrQuotaExceeded) {
+		t.Errorf("after an empty response: got %v, want a denial", err)
+	}
+	if _, err := c.Settle(ctx, "r", quipu.Int(0)); !errors.Is(err, quipu.ErrNoReservation) {
+		t.Errorf("settle after a denial: got %v, want ErrNoReservation", err)
+	}
+	user.Name = "\xff"
+	if _, err := c.Reserve(ctx, "r", quipu.Int(1), 0, user); !errors.Is(err, quipu.ErrInvalid) {
+		t.Errorf("name that is not UTF-8: got %v, want ErrInvalid", err)
+	}
+}
+
+func TestQuotaListings(t *testing.T) {
+	const count = 120 // more than the first page
+	ctx, c := t.Context(), newFaultyServer(t).direct
+	for i := range count {
+		name := fmt.Sprintf("user/%03d", i)
+		q := quipu.Quota{Name: name, Step: "month", Limit: quipu.Int(5), StartDate: "2026-01-10"}
+		_, err := c.Reserve(ctx, name, quipu.Int(1), time.Minute, q)
+		must(t, err)
+	}
+	quotas, open := 0, 0
+	for s, err := range c.Quotas(ctx, "") {
+		if must(t, err); s.Name != fmt.Sprintf("user/%03d", quotas) || s.Remaining != quipu.Int(4) || s.Period.Day() != 10 {
+			t.Errorf("quota %d: got %+v", quotas, s)
+		}
+		quotas++
+	}
+	for listed, err := range c.Reservations(ctx, "user/11") {
+		must(t, err)
+		if r, err := c.Reservation(ctx, listed.ID); err != nil || r.Quotas[0].Name != listed.ID || !r.ExpiresAt.Equal(listed.ExpiresAt) {
+			t.Errorf("got %+v, %v for %+v", r, err, listed)
+		}
+		open++
+	}
+	if quotas != count || open != 10 {
+		t.Errorf("got %d quotas and %d reservations, want %d and 10", quotas, open, count)
+	}
+}
