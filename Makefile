@@ -24,8 +24,13 @@ TAGS := disable_grpc_modules,disable_pgv,grpcnotrace
 export CGO_ENABLED := 0
 export GOFLAGS := $(shell go env GOFLAGS 2>/dev/null) -tags=$(TAGS) -trimpath -gcflags=all=-dwarf=false -vet=off
 
+# The Go client is its own module, so ./... omits it. From this module, its packages can be named only by import path.
+CLIENT := github.com/quipudb/quipu/clients/go
+ALL_PACKAGES := ./... $(CLIENT)/...
+
 # Packages whose short tests run under the race detector in CI. The long tier adds the others.
-RACE_PACKAGES := ./client ./internal/api/respapi ./internal/auth ./internal/background ./internal/limit/... ./internal/network/... \
+RACE_PACKAGES := $(CLIENT)/... ./internal/testutil/clienttest \
+	./internal/api/respapi ./internal/auth ./internal/background ./internal/limit/... ./internal/network/... \
 	./internal/node/... ./internal/pool ./internal/raftstore ./internal/reload ./internal/tablestore/ring
 
 FUZZ_TARGETS := long-fuzz-api long-fuzz-metering long-fuzz-peers long-fuzz-values long-fuzz-ledger
@@ -83,7 +88,7 @@ docker-down: ## Stop the containers and keep their volumes
 ##@ Test
 
 test: ## Check every package quickly, or those in ARGS (needs only Go)
-	go test -short -timeout 30m $(or $(ARGS),./...)
+	go test -short -timeout 30m $(if $(ARGS),$(patsubst ./clients/go/%,$(CLIENT)/%,$(patsubst ./...,$(ALL_PACKAGES),$(ARGS))),$(ALL_PACKAGES))
 
 test-integration: ## Run the slow tests, with real servers, the race detector and Docker (needs root; installs packages)
 	scripts/test-integration.sh -tags $(TAGS),integration -timeout 1h $$(scripts/integration-tests.sh)
@@ -128,7 +133,7 @@ fuzz: ## Run every fuzz target (FUZZ_TIME=10s each)
 # The other long targets. docs/testing.md describes them.
 
 long-packages:
-	$(LONG_TEST) -skip '^TestMutants$$' $$(go list ./... | grep -v /e2e)
+	$(LONG_TEST) -skip '^TestMutants$$' $$(go list $(ALL_PACKAGES) | grep -v /e2e)
 
 long-processes:
 	$(LONG_TEST) -skip '$(SYSTEM_TESTS)|$(CLIENT_TESTS)|^TestSoak$$|^TestAging$$' ./e2e
@@ -140,7 +145,7 @@ long-systems:
 	$(LONG_TEST) -run '$(SYSTEM_TESTS)' ./e2e
 
 long-race:
-	CGO_ENABLED=1 go test -race -short -count=1 -timeout 1h . ./client $$(go list ./internal/... | grep -v /testutil/sim)
+	CGO_ENABLED=1 go test -race -short -count=1 -timeout 1h $(CLIENT)/... $$(go list ./internal/... | grep -v /testutil/sim)
 
 long-mutants-raft: MUTATED := ./internal/testutil/sim ./internal/ledger ./internal/raftstore/... ./internal/metering/usage
 long-mutants-table: MUTATED := ./internal/tablestore/...
@@ -150,7 +155,7 @@ long-mutants-raft long-mutants-table:
 long-fuzz-api: FUZZED := ./internal/api/...
 long-fuzz-metering: FUZZED := ./internal/metering/... ./internal/tool/...
 long-fuzz-peers: FUZZED := ./internal/network/... ./internal/tablestore/...
-long-fuzz-values: FUZZED := . ./internal/store ./internal/raftstore/...
+long-fuzz-values: FUZZED := $(CLIENT)/... ./internal/store ./internal/raftstore/...
 long-fuzz-ledger: FUZZED := ./internal/ledger/...
 $(FUZZ_TARGETS):
 	FUZZ_TIME=10m scripts/fuzz.sh $(FUZZED)
@@ -160,8 +165,10 @@ long-ids: build
 
 long-release: release
 	scripts/test-release.sh $(VERSION)
-	GOOS=darwin GOARCH=arm64 go vet ./...
+	GOOS=darwin GOARCH=arm64 go vet $(ALL_PACKAGES)
 	GOOS=darwin GOARCH=arm64 go vet -tags $(TAGS),integration,long,testhooks,kubernetes ./...
+	GOOS=windows go vet $(CLIENT)/...
+	GOROOT= GOTOOLCHAIN=local scripts/tool.sh go test -C clients/go -count=1 ./...
 
 ##@ Benchmark
 

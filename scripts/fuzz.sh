@@ -3,7 +3,7 @@
 # Two targets run at a time, each on half of the CPUs.
 set -euo pipefail
 cd "$(dirname "$0")/.."
-[ $# -gt 0 ] || set -- ./...
+[ $# -gt 0 ] || set -- ./... github.com/quipudb/quipu/clients/go/...
 
 # fuzz_targets prints the directory and name of each fuzz target.
 fuzz_targets() {
@@ -17,12 +17,12 @@ fuzz_targets() {
 # See https://go.dev/issue/75804.
 only_ran_out_of_time() { [[ $1 == *$'s)\n    context deadline exceeded\nFAIL\n'* ]]; }
 
-# fuzz PACKAGE TARGET prints the last progress line of a target that passes, and all output of one that fails.
+# fuzz DIRECTORY TARGET prints the last progress line of a target that passes, and all output of one that fails.
 fuzz() {
 	local output progress
 	# Minimization is disabled: Pebble's coverage varies between runs, so it would never finish.
-	if output=$(go test -run '^$' -fuzz "^$2\$" -fuzztime "${FUZZ_TIME:-10s}" -fuzzminimizetime 1x \
-		-parallel $((($(getconf _NPROCESSORS_ONLN) + 1) / 2)) "$1" 2>&1) || only_ran_out_of_time "$output"; then
+	if output=$(go test -C "$1" -run '^$' -fuzz "^$2\$" -fuzztime "${FUZZ_TIME:-10s}" -fuzzminimizetime 1x \
+		-parallel $((($(getconf _NPROCESSORS_ONLN) + 1) / 2)) . 2>&1) || only_ran_out_of_time "$output"; then
 		progress=$(grep -o 'elapsed: .* execs: [0-9]*' <<<"$output" | tail -n 1)
 		if [ -z "$progress" ]; then
 			echo "FAIL $1 $2: time ran out before the first new input; raise FUZZ_TIME, or run go clean -fuzzcache"

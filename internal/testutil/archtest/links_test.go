@@ -22,7 +22,7 @@ var (
 // heading.
 func TestLinks(t *testing.T) {
 	t.Chdir(repo.Path(t, "."))
-	for _, pattern := range []string{"*.md", "docs/*.md", "docs/*/*.md"} {
+	for _, pattern := range []string{"*.md", "docs/*.md", "docs/*/*.md", "clients/*/README.md"} {
 		pages, err := filepath.Glob(pattern)
 		if err != nil || len(pages) == 0 {
 			t.Fatalf("no pages match %s (error: %v)", pattern, err)

@@ -13,13 +13,18 @@ import (
 	"github.com/quipudb/quipu/internal/testutil/repo"
 )
 
-const module = "github.com/quipudb/quipu"
+const (
+	module       = "github.com/quipudb/quipu"
+	clientModule = module + "/clients/go"
+)
 
 // layers lists the product's components from the bottom up. A component is a directory and its
 // subdirectories, except those listed separately. It may import only its own packages and those of
 // lower layers.
 var layers = [][]string{
-	{"clients/go"},
+	{"clients/go/quipu"},
+	{"clients/go/transport"},
+	{"clients/go/client"},
 	{"internal/naming", "internal/reload", "internal/reuse", "internal/timeline"},
 	{"internal/store"},
 	{"internal/limit", "internal/wire"},
@@ -74,10 +79,20 @@ func TestBinaryLinksNoTestCode(t *testing.T) {
 	}
 }
 
+// TestClientDependencies checks what the Go client, with its tests, brings into an application's module.
+func TestClientDependencies(t *testing.T) {
+	allowed := []string{clientModule, "github.com/cenkalti/backoff", "github.com/cockroachdb/apd"}
+	for _, pkg := range goList(t, "-deps", "-test", clientModule+"/...") {
+		if !pkg.Standard && !slices.ContainsFunc(allowed, func(root string) bool { return isWithin(pkg.ImportPath, root) }) {
+			t.Errorf("the Go client depends on %s", pkg.ImportPath)
+		}
+	}
+}
+
 // TestFileSizes checks that no Go file, other than tests, has more than 1,000 lines.
 func TestFileSizes(t *testing.T) {
 	const maxLines = 1000
-	for _, pkg := range goList(t, "./...") {
+	for _, pkg := range goList(t, "./...", clientModule+"/...") {
 		for _, name := range pkg.GoFiles {
 			source, err := os.ReadFile(filepath.Join(pkg.Dir, name))
 			if err != nil {
@@ -109,11 +124,12 @@ func isWithin(importPath, root string) bool { return strings.HasPrefix(importPat
 type goPackage struct {
 	ImportPath, Dir  string
 	Imports, GoFiles []string
+	Standard         bool
 }
 
 func goList(t *testing.T, args ...string) []goPackage {
 	t.Helper()
-	cmd := exec.Command("go", append([]string{"list", "-json=ImportPath,Dir,Imports,GoFiles"}, args...)...)
+	cmd := exec.Command("go", append([]string{"list", "-json=ImportPath,Dir,Imports,GoFiles,Standard"}, args...)...)
 	cmd.Dir = repo.Path(t, ".")
 	cmd.Stderr = t.Output()
 	output, err := cmd.Output()
