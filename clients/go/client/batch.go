@@ -24,8 +24,8 @@ func (c *Client) Do(ctx context.Context, op Op, options ...Option) (Result, erro
 	return results[0], err
 }
 
-// Batch runs up to [MaxBatchOps] operations in order. They succeed or fail independently, unless one is malformed, which
-// fails them all. With a table store, the order holds within each tenant, and other calls may interleave with a large batch.
+// Batch runs up to [MaxBatchOps] operations. They succeed or fail independently, unless one is malformed, which
+// fails them all. A retried operation can take effect after later ones, so use [Client.Atomic] if the order matters.
 //
 // A retry gets the original results of writes, but reads the current values. A batch that reads a name and then writes it
 // therefore fails with [quipu.ErrInvalid], unless the read has a precondition. The write's result has the previous value.

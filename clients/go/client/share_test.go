@@ -370,3 +370,19 @@ func TestSharedFailure(t *testing.T) {
 		})
 	}
 }
+
+func TestCanceledCallsLeaveHungServer(t *testing.T) {
+	testSharing(t, client.Config{Servers: []string{"a:1", "b:1"}}, func(s *sharingTest) {
+		var hosts []string
+		for _, wait := range []time.Duration{time.Millisecond, time.Second, 0} {
+			call := s.add()
+			hosts = append(hosts, s.expectRequests(1)[0].URL.Hostname())
+			time.Sleep(wait)
+			call.cancel()
+			s.expectCode(call, quipu.CodeUnknown)
+		}
+		if want := []string{"a", "a", "b"}; !slices.Equal(hosts, want) {
+			s.Errorf("got requests to %v, want %v", hosts, want)
+		}
+	})
+}

@@ -17,6 +17,8 @@ import (
 const (
 	initialBackoff = 10 * time.Millisecond
 	maxBackoff     = time.Second
+	// slowAttempt is the time after which a canceled attempt counts against its server.
+	slowAttempt = 100 * time.Millisecond
 )
 
 // Request describes a request, apart from its body.
@@ -152,7 +154,7 @@ func (t *Transport) retry(ctx context.Context, pending []*Entry, attempt attempt
 	}
 	dialFailures, tlsMismatches := 0, 0 // consecutive
 	for n := 1; ; n++ {
-		index := t.current.Load()
+		index, start := t.current.Load(), time.Now()
 		attemptCtx, cancel := context.WithTimeout(ctx, t.config.AttemptTimeout)
 		reply := attempt(attemptCtx, t.servers[index%uint32(len(t.servers))], pending)
 		cancel()
@@ -171,12 +173,12 @@ func (t *Transport) retry(ctx context.Context, pending []*Entry, attempt attempt
 		switch {
 		case failure == nil:
 			return nil
-		case errors.Is(ctx.Err(), context.Canceled): // which says nothing about the server
+		case errors.Is(ctx.Err(), context.Canceled) && time.Since(start) < slowAttempt:
 			return ctx.Err()
 		}
 
-		// Switch to the next server, unless a concurrent call already has. This also happens after a deadline, or calls with
-		// short deadlines would never leave a server that hangs.
+		// Switch to the next server, unless a concurrent call already has. This also happens if ctx has ended, or impatient
+		// callers would never leave a server that hangs.
 		t.current.CompareAndSwap(index, index+1)
 		switch {
 		case slices.ContainsFunc(pending, func(e *Entry) bool { return e.AtMostOnce && e.maybeApplied }),

@@ -39,7 +39,8 @@ func UsedIDs(ctx context.Context, c *client.Client, cursor string, limit int) (p
 	if cursor != "" {
 		query.Set("cursor", cursor)
 	}
-	_, err = c.Transport().Do(ctx, transport.Request{Method: http.MethodGet, Path: "/v1/request-ids", Query: query}, nil, &page)
+	request := transport.Request{Method: http.MethodGet, Path: "/v1/request-ids", Query: query, ResponseField: "cursor"}
+	_, err = c.Transport().Do(ctx, request, nil, &page)
 	return page, err
 }
 
@@ -47,7 +48,7 @@ func UsedIDs(ctx context.Context, c *client.Client, cursor string, limit int) (p
 // new, or -1 if a lost response leaves that unknown.
 func ImportIDs(ctx context.Context, c *client.Client, ids []wire.UsedID) (imported int, err error) {
 	var response struct{ New int }
-	request := transport.Request{Method: http.MethodPost, Path: "/v1/request-ids"}
+	request := transport.Request{Method: http.MethodPost, Path: "/v1/request-ids", ResponseField: "new"}
 	repeated, err := c.Transport().Do(ctx, request, map[string]any{"ids": ids}, &response)
 	if repeated {
 		return -1, err
