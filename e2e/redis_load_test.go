@@ -47,7 +47,7 @@ func TestPackagesOnCluster(t *testing.T) {
 }
 
 func testPackagesOnCluster(t *testing.T, c *cluster, evaluator func() *server, waitForRecovery func()) {
-	addr := startHAProxy(t, c.nodes)
+	_, addr := startHAProxy(t, c.nodes)
 	checkPackages(t, addr)
 
 	endpoints := startPackageServices(t, addr)

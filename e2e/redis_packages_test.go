@@ -232,10 +232,10 @@ func checkExporter(t *testing.T, url string, database int) {
 	}
 }
 
-// startHAProxy runs HAProxy with the configuration from quipu balancer, and returns its RESP address.
-func startHAProxy(t *testing.T, nodes []*server) string {
-	addr := freeAddr(t)
-	args := []string{"balancer", "haproxy", "--http", freeAddr(t), "--resp", addr}
+// startHAProxy runs HAProxy with the configuration from quipu balancer, and returns its addresses.
+func startHAProxy(t *testing.T, nodes []*server) (httpAddr, respAddr string) {
+	httpAddr, respAddr = freeAddr(t), freeAddr(t)
+	args := []string{"balancer", "haproxy", "--http", httpAddr, "--resp", respAddr}
 	for _, n := range nodes {
 		_, respPort, _ := net.SplitHostPort(n.respAddr)
 		args = append(args, fmt.Sprintf("--nodes=%s=%s:%s", n.name, n.httpAddr, respPort))
@@ -244,6 +244,6 @@ func startHAProxy(t *testing.T, nodes []*server) string {
 	if err := os.WriteFile(config, []byte(runToEnd(t, program(t, binary, args...))), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	startListener(t, program(t, "haproxy", "-db", "-f", config), addr)
-	return addr
+	startListener(t, program(t, "haproxy", "-db", "-f", config), respAddr)
+	return httpAddr, respAddr
 }

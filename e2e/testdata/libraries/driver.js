@@ -1,0 +1,90 @@
+// Makes calls with the TypeScript library. See library_driver_test.go for the protocol.
+const { createInterface } = require('node:readline');
+const { inspect } = require('node:util');
+const quipu = require('quipu-client');
+
+const clients = new Map();
+
+function connect(config) {
+  const key = JSON.stringify(config);
+  if (!clients.has(key)) {
+    const { servers, token, timeoutMs } = config;
+    clients.set(key, new quipu.Client({ addresses: servers.split(','), token, timeoutMs: timeoutMs || undefined }));
+  }
+  return clients.get(key);
+}
+
+async function collect(listing, select) {
+  const values = [];
+  for await (const element of listing) values.push(select(element));
+  return values;
+}
+
+async function run(client, { method, name, amount, item, limit, id, parts }) {
+  const quota = { name, step: 'total', limit };
+  switch (method) {
+    case 'add':
+      return [await client.add(name, amount, { id })];
+    case 'get':
+      return [await client.get(name)];
+    case 'addItem':
+      return [await client.addItems(name, [item], { id })];
+    case 'count':
+      return [await client.count(name)];
+    case 'batch':
+    case 'atomic': {
+      const operations = parts.map(({ name, amount, id }) => ({ op: 'add', name, delta: amount, id }));
+      return (await client.batch(operations, { atomic: method === 'atomic' })).map((result) => result.value);
+    }
+    case 'events':
+      await client.sendEvents(parts.map(({ name, amount, subject, id }) => ({ name, value: amount, subject, id })));
+      return [];
+    case 'usage':
+      return (await client.usage(name, { step: 'total' })).rows.map((row) => row.value);
+    case 'subjects':
+      return (await client.usage(name, { step: 'total', by: ['subject'] })).rows.map((row) => row.subject);
+    case 'consume':
+      return [(await client.consume([quota], amount, { id })).quotas[0].used];
+    case 'reserve':
+      return [(await client.reserve([quota], amount, { id })).id];
+    case 'settle':
+      return [(await client.settle(id, amount)).settled];
+    case 'used':
+    case 'reserved':
+      return [(await client.checkQuota(quota))[method]];
+    case 'counters':
+    case 'sets':
+    case 'quotas':
+      return collect(client[method](), (element) => element.name);
+    case 'items':
+      return collect(client.items(name), (item) => item);
+    case 'reservations':
+      return collect(client.reservations(), (reservation) => reservation.id);
+  }
+  throw new Error(`unknown method ${method}`);
+}
+
+function describe(error) {
+  if (error === undefined) return { outcome: 'applied' };
+  if (error instanceof quipu.QuotaExceededError) return { outcome: `denied with ${error.quota.remaining} remaining` };
+  if (error instanceof quipu.EventRejectedError) return { outcome: `rejected: ${error.code}` };
+  if (error instanceof quipu.NotAppliedError) return { outcome: `not applied: ${error.code}` };
+  if (error instanceof quipu.UnknownOutcomeError) return { outcome: 'unknown', id: error.id };
+  if (error instanceof quipu.BatchError) {
+    const { outcome } = error.outcome === 'not_applied' ? describe(error.cause) : error;
+    return { outcome, parts: error.results.map((result) => describe(result.error)) };
+  }
+  return { outcome: 'untyped error' };
+}
+
+createInterface({ input: process.stdin }).on('line', async (line) => {
+  const { number, config, tenant, call } = JSON.parse(line, (_, value) => (value === '' ? undefined : value));
+  let reply;
+  try {
+    const values = await run(connect(config).withTenant(tenant), call);
+    reply = { outcome: 'applied', values: values.map(String) };
+  } catch (error) {
+    reply = { ...describe(error), message: inspect(error) };
+  }
+  console.log(JSON.stringify({ number, ...reply }));
+});

@@ -1,0 +1,124 @@
+"""Makes calls with the Python library. Usage: driver.py sync|async. See library_driver_test.go for the protocol."""
+
+import asyncio
+import functools
+import json
+import os
+import ssl
+import sys
+from collections.abc import AsyncIterator, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from decimal import Decimal
+from types import SimpleNamespace
+
+import quipu_client as quipu
+
+IS_ASYNC = sys.argv[1] == "async"
+threads = ThreadPoolExecutor(max_workers=128)
+
+
+@functools.cache
+def connect(servers, token, timeout_ms):
+    options = {"token": token or None}
+    if timeout_ms:
+        options["timeout"] = timeout_ms / 1000
+    if servers.startswith("https:"):
+        options["tls"] = ssl.create_default_context(cafile=os.environ["CA_FILE"])
+    return (quipu.AsyncClient if IS_ASYNC else quipu.Client)(servers.split(","), **options)
+
+
+async def invoke(method, *args, **kwargs):
+    """Calls a method of either client. It returns a listing as a list."""
+    if IS_ASYNC:
+        result = method(*args, **kwargs)
+        return [element async for element in result] if isinstance(result, AsyncIterator) else await result
+
+    def block():
+        result = method(*args, **kwargs)
+        return list(result) if isinstance(result, Iterator) else result
+
+    return await asyncio.get_running_loop().run_in_executor(threads, block)
+
+
+async def run(client, call):
+    id = call.id or None
+    amount = Decimal(call.amount or 0)
+    quota = quipu.Quota(call.name, "total", call.limit)
+    match call.method:
+        case "add":
+            return [await invoke(client.add, call.name, amount, id=id)]
+        case "get":
+            return [await invoke(client.get, call.name)]
+        case "addItem":
+            return [await invoke(client.add_items, call.name, [call.item], id=id)]
+        case "count":
+            return [await invoke(client.count, call.name)]
+        case "batch" | "atomic":
+            ops = [quipu.Op.add(p.name, Decimal(p.amount), id=p.id or None) for p in call.parts]
+            return [result.value for result in await invoke(client.batch, ops, atomic=call.method == "atomic")]
+        case "events":
+            events = [
+                quipu.Event(p.name, Decimal(p.amount), subject=p.subject or None, id=p.id or None) for p in call.parts
+            ]
+            await invoke(client.send_events, events)
+            return []
+        case "usage":
+            return [row.value for row in (await invoke(client.usage, call.name, step="total")).rows]
+        case "subjects":
+            return [row.subject for row in (await invoke(client.usage, call.name, step="total", by="subject")).rows]
+        case "consume":
+            return [(await invoke(client.consume, [quota], amount, id=id)).quotas[0].used]
+        case "reserve":
+            return [(await invoke(client.reserve, [quota], amount, id=id)).id]
+        case "settle":
+            return [(await invoke(client.settle, id, amount)).settled]
+        case "used" | "reserved":
+            return [getattr(await invoke(client.check_quota, quota), call.method)]
+        case "counters" | "sets" | "quotas":
+            return [element.name for element in await invoke(getattr(client, call.method))]
+        case "items":
+            return await invoke(client.items, call.name)
+        case "reservations":
+            return [reservation.id for reservation in await invoke(client.reservations)]
+    raise ValueError(f"unknown method {call.method}")
+
+
+def describe(error):
+    match error:
+        case None:
+            return {"outcome": "applied"}
+        case quipu.QuotaExceededError():
+            return {"outcome": f"denied with {error.quota.remaining:f} remaining"}
+        case quipu.EventRejectedError():
+            return {"outcome": f"rejected: {error.code}"}
+        case quipu.NotAppliedError():
+            return {"outcome": f"not applied: {error.code}"}
+        case quipu.UnknownOutcomeError():
+            return {"outcome": "unknown", "id": error.id}
+        case quipu.PartlyAppliedError():
+            return {"outcome": "partial"}
+    return {"outcome": "untyped error"}
+
+
+async def answer(request):
+    config = request.config
+    try:
+        client = connect(config.servers, config.token, config.timeoutMs).with_tenant(request.tenant)
+        values = await run(client, request.call)
+        reply = {"outcome": "applied", "values": [f"{v:f}" if isinstance(v, Decimal) else str(v) for v in values]}
+    except Exception as error:
+        reply = describe(error)
+        reply["message"] = f"{error!r} from {error.__cause__!r}"
+        reply["parts"] = [describe(part.error) for part in getattr(error, "parts", ())]
+    print(json.dumps({"number": request.number, **reply}), flush=True)
+
+
+async def main():
+    tasks = set()  # the event loop keeps only weak references
+    while line := await asyncio.to_thread(sys.stdin.buffer.readline):
+        task = asyncio.create_task(answer(json.loads(line, object_hook=lambda fields: SimpleNamespace(**fields))))
+        tasks.add(task)
+        task.add_done_callback(tasks.discard)
+
+
+asyncio.run(main())
