@@ -241,11 +241,18 @@ func planUnwatch(d *dispatcher, _ [][]byte) string {
 	return d.burst.replySimple("OK")
 }
 
-// planOnce implements "QUIPU.ONCE id [REPLAYED] command...", which runs a write with a request ID.
-func planOnce(d *dispatcher, args [][]byte) string {
+// onceCommand is "QUIPU.ONCE id [REPLAYED] command...", which runs a write with a request ID.
+type onceCommand struct {
+	id           store.RequestID
+	reportReplay bool
+	command      *command
+	args         [][]byte // of the inner command
+}
+
+func (t commandTable) parseOnce(args [][]byte) (once onceCommand, errText string) {
 	id, err := store.ParseRequestID(unsafeString(args[1]))
 	if err != nil {
-		return "ERR invalid request ID: " + err.Error()
+		return once, "ERR invalid request ID: " + err.Error()
 	}
 	inner := args[2:]
 	reportReplay := lowerKeyword(inner[0]) == "replayed"
@@ -253,24 +260,31 @@ func planOnce(d *dispatcher, args [][]byte) string {
 		inner = inner[1:]
 	}
 	if len(inner) == 0 {
-		return "ERR wrong number of arguments for 'quipu.once' command"
+		return once, "ERR wrong number of arguments for 'quipu.once' command"
 	}
-	c := d.server.commands.lookup(inner[0])
+	c := t.lookup(inner[0])
 	switch {
 	case c == nil:
-		return unknownCommand(inner)
+		return once, unknownCommand(inner)
 	case c.flags&cmdWrite == 0 || c.name == "quipu.once":
-		return "ERR QUIPU.ONCE requires a write command, not '" + c.name + "'"
+		return once, "ERR QUIPU.ONCE requires a write command, not '" + c.name + "'"
 	case !c.acceptsArgCount(len(inner)):
-		return "ERR wrong number of arguments for '" + c.name + "' command"
+		return once, "ERR wrong number of arguments for '" + c.name + "' command"
 	}
+	return onceCommand{id, reportReplay, c, inner}, ""
+}
 
+func planOnce(d *dispatcher, args [][]byte) string {
+	once, errText := d.server.commands.parseOnce(args)
+	if errText != "" {
+		return errText
+	}
 	start := d.burst.mark()
-	if reportReplay {
+	if once.reportReplay {
 		d.burst.addReply(reply{render: renderReplayed, first: start.ops})
 	}
-	d.planner.requestID = id
-	errText := d.planNested(c, inner)
+	d.planner.requestID = once.id
+	errText = d.planNested(once.command, once.args)
 	d.planner.requestID = store.RequestID{}
 	if errText != "" {
 		return errText
@@ -283,7 +297,7 @@ func planOnce(d *dispatcher, args [][]byte) string {
 	if len(ops) > 1 && canGroup {
 		d.burst.addGroup(store.Group{First: start.ops, Count: len(ops), AllOrNothing: true})
 	}
-	if reportReplay {
+	if once.reportReplay {
 		d.burst.replies[start.replies].count = len(ops)
 		d.burst.nestReplies(start.replies)
 	}

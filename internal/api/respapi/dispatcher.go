@@ -192,6 +192,12 @@ func (d *dispatcher) reject(text string) {
 // queue adds a command to the open transaction.
 func (d *dispatcher) queue(c *command, args [][]byte) {
 	d.numCommands++
+	if c.name == "quipu.once" { // a malformed command aborts the transaction, with or without an ID
+		if _, errText := d.server.commands.parseOnce(args); errText != "" {
+			d.reject(errText)
+			return
+		}
+	}
 	memory, errText := d.client.multi.queue(c, args)
 	if errText != "" {
 		d.reject(errText)
