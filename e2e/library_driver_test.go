@@ -211,6 +211,8 @@ func describeGoError(err error) driverReply {
 		reply.Outcome = "not applied: " + refusal.Code.String()
 	case errors.As(err, &unknown):
 		reply.Outcome, reply.ID = "unknown", unknown.ID
+	case batch != nil && errors.Is(err, quipu.ErrUnknown):
+		reply.Outcome = "unknown"
 	case batch != nil:
 		reply.Outcome = "partial"
 	default:

@@ -167,6 +167,9 @@ func (e endpoint) explain(err error) error {
 
 // lastFailure returns the error of the last attempt if err is an unknown outcome, and otherwise err.
 func lastFailure(err error) error {
+	if batch, ok := errors.AsType[*client.BatchError](err); ok {
+		err = errors.Join(batch.Errs...)
+	}
 	if unknown, ok := errors.AsType[*quipu.UnknownError](err); ok {
 		return unknown.Cause
 	}

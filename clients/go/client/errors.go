@@ -1,6 +1,7 @@
 package client
 
 import (
+	"context"
 	"errors"
 	"fmt"
 
@@ -27,15 +28,25 @@ func (e *BatchError) Error() string {
 			failed++
 		}
 	}
-	return fmt.Sprintf("%d of %d failed: %v", failed, len(e.Errs), primaryError(e.Errs))
+	cause := primaryError(e.Errs)
+	var unknown *quipu.UnknownError
+	if errors.As(cause, &unknown) {
+		cause = fmt.Errorf("the outcome is unknown: retry each write with its own ID: %w", unknown.Cause)
+	}
+	return fmt.Sprintf("%d of %d failed: %v", failed, len(e.Errs), cause)
 }
 
-// Unwrap returns the first [*quipu.UnknownError], or nil.
+// Unwrap returns [quipu.ErrUnknown] or nil. It returns no [*quipu.UnknownError], whose ID would be that of only one write.
 func (e *BatchError) Unwrap() error {
-	if err := primaryError(e.Errs); errors.Is(err, quipu.ErrUnknown) {
-		return err
+	if errors.Is(primaryError(e.Errs), quipu.ErrUnknown) {
+		return quipu.ErrUnknown
 	}
 	return nil
+}
+
+// Is reports whether target is the error of a context that ended the call.
+func (e *BatchError) Is(target error) bool {
+	return (target == context.Canceled || target == context.DeadlineExceeded) && errors.Is(errors.Join(e.Errs...), target)
 }
 
 // callError returns the error of a whole call. applied is true if any of its writes succeeded.

@@ -15,7 +15,8 @@ const (
 )
 
 // AddItems adds items to a set and returns how many were new. It splits large inputs into several batches, each with its own
-// timeout. After a [*BatchError], some items may have been added; adding them again is harmless.
+// timeout. After a [*BatchError], some items may have been added; adding them again is harmless. To supply request
+// IDs, or to add all items or none, use [Client.Atomic].
 func (c *Client) AddItems(ctx context.Context, set string, items ...string) (int, error) {
 	return c.updateItems(ctx, KindAddItem, set, items)
 }

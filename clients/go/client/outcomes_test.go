@@ -95,6 +95,9 @@ func TestMixedOutcomes(t *testing.T) {
 		}
 		unknown, failed := slices.Contains(got, "unknown"), row.want != "ok ok"
 		inPart := failed && (unknown || slices.Contains(got, "ok"))
+		if inPart && errors.As(err, new(*quipu.UnknownError)) {
+			t.Errorf("%v offers one ID for several writes", err)
+		}
 		if (err != nil) != failed || errors.Is(err, quipu.ErrUnknown) != unknown || errors.As(err, new(*client.BatchError)) != inPart {
 			t.Errorf("ids=%v, %s: got the error %#v for the results %v", row.ids, row.responses, err, got)
 		}

@@ -14,7 +14,8 @@ type Event struct {
 	Labels map[string]string `json:"labels,omitempty"`
 	// Subject is the customer or user who caused the event, or empty. Reports can select, group and rank by it.
 	Subject string `json:"subject,omitempty"`
-	// At most one of Value and Item may be set. An event with neither adds 1.
+	// At most one of Value and Item may be set. An event with neither adds 1 to a counter, so check that an item
+	// is not empty.
 	Value *Decimal `json:"value,omitempty"`
 	Item  string   `json:"item,omitempty"`
 }
