@@ -1,7 +1,7 @@
 """Meters an LLM API with Quipu. docs/guides/llm.md explains it.
 
 Usage:
-    meter.py chat REQUEST_ID CUSTOMER PROMPT
+    meter.py chat TRACE_LABEL CUSTOMER PROMPT
     meter.py invoice YYYY-MM
 """
 
@@ -24,11 +24,11 @@ def call_model(prompt: str) -> tuple[str, int]:
     return " ".join(words), len(words)
 
 
-def chat(request_id: str, customer: str, prompt: str) -> str:
+def chat(trace_label: str, customer: str, prompt: str) -> str:
     """Answers a prompt if the customer's quotas allow it, and records the tokens that it took."""
     input_tokens = len(prompt.split())
     # Each call of the model costs tokens, even if the customer repeats a request. A shared ID would count only once.
-    call_id = f"{request_id}/{new_id()}"
+    call_id = f"{trace_label}/{new_id()}"
     quotas = [Quota(f"tokens/{customer}", "month", MONTHLY_LIMIT), Quota(f"tokens/{customer}", "day", DAILY_LIMIT)]
     quipu.reserve(quotas, input_tokens + MAX_OUTPUT_TOKENS, ttl=timedelta(minutes=2), id=call_id)
     try:
@@ -54,15 +54,15 @@ def invoice(month: str) -> None:
         report = quipu.usage(name, start=start, end=end, step="total", by=["subject", "model"])
         if not report.closed:
             sys.exit(f"the month is still open: when it has ended, run quipu close --tenant llm {end}")
-        lines += ([row.subject, name, row.labels.get("model"), row.value] for row in report.rows)
+        lines += ([row.subject, name, row.labels.get("model"), f"{row.value:f}"] for row in report.rows)
     csv.writer(sys.stdout, lineterminator="\n").writerows(lines)
 
 
 if __name__ == "__main__":
     try:
         match sys.argv[1:]:
-            case ["chat", request_id, customer, prompt]:
-                print(chat(request_id, customer, prompt))
+            case ["chat", trace_label, customer, prompt]:
+                print(chat(trace_label, customer, prompt))
             case ["invoice", month]:
                 invoice(month)
             case _:

@@ -2,6 +2,7 @@
 
 import decimal
 import pickle
+import pydoc
 import time
 import uuid
 from collections.abc import Callable
@@ -32,6 +33,14 @@ from quipu_client import (
 def test_clients_have_the_same_methods() -> None:
     different = set(dir(Client)) ^ set(dir(AsyncClient))
     assert {name for name in different if not name.startswith("_")} == {"close", "aclose"}
+
+
+def test_help_describes_blocking_methods() -> None:
+    text = pydoc.render_doc(Client)
+    assert "Iterator[Counter]" in text
+    assert "Async" not in text
+    assert "aclose" not in text
+    assert Client.add.__qualname__ == "Client.add"
 
 
 def test_new_id(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -71,6 +80,13 @@ def test_items(client: Client) -> None:
     assert list(client.sets()) == [ItemSet("s", 249)]
 
 
+def test_item_ids_match_the_other_libraries(client: Client, proxy: Proxy) -> None:
+    client.add_items("s", ["😀", "\uff21", "😀"], id="abc")
+    sent = [(op["item"], op["key"]) for op in proxy.requests[0]]
+    assert sent == [("\uff21", "abc"), ("😀", "ba7816bf8f01cfea414140de5dae2223/1")]
+    assert client.add_items("s", ["a", "b"], id="x" * 128) == 2
+
+
 def test_exact_numbers(client: Client) -> None:
     with decimal.localcontext(decimal.Context(prec=3, traps=[])):
         for text in ["9223372036854775807.999999999999999999", "-1e-18", "1E+3", "-0", "1." + "0" * 200]:
@@ -96,6 +112,8 @@ def test_bad_arguments_change_nothing(client: Client) -> None:
         ("surrogate", lambda: client.send_events([Event("c", labels={"a": "\udc00"})])),
         ("surrogate", lambda: list(client.counters("\udc00"))),
         ("item", lambda: client.send_events([Event("c", item="")])),
+        ("item is None", lambda: client.send_events([Event("c", item=None)])),  # type: ignore[arg-type]
+        ("value is None", lambda: client.send_events([Event("c", None)])),  # type: ignore[arg-type]
         ("time zone", lambda: client.send_events([Event("c", time=datetime.fromisoformat("2027-01-01"))])),
         ("collection", lambda: client.add_items("s", "alice")),
         ("no values", lambda: client.usage("c", labels={"plan": []})),

@@ -7,8 +7,10 @@ import select
 import ssl
 import subprocess
 import threading
+import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -89,6 +91,31 @@ def test_cancellation(proxy: Proxy, monkeypatch: pytest.MonkeyPatch) -> None:
 
     proxy.faults = [hold_response]
     asyncio.run(main())
+
+
+@pytest.mark.parametrize("waited", [0.09, 0.11])
+def test_canceled_call_leaves_a_hung_node(
+    node: Node, proxy: Proxy, monkeypatch: pytest.MonkeyPatch, waited: float
+) -> None:
+    hung = threading.Event()
+    start = time.monotonic()
+    monkeypatch.setattr("quipu_client._call.time", SimpleNamespace(monotonic=lambda: start + waited * hung.is_set()))
+
+    def hang(exchange: Exchange) -> None:
+        hung.set()
+        exchange.rfile.read()
+
+    async def main() -> None:
+        async with AsyncClient([proxy.address, node.http], timeout=PATIENCE, attempt_timeout=PATIENCE) as client:
+            task = asyncio.create_task(client.get("c"))
+            assert await asyncio.to_thread(hung.wait, PATIENCE)
+            task.cancel()
+            await asyncio.wait([task])
+            await client.get("c")
+
+    proxy.faults = [hang]
+    asyncio.run(main())
+    assert len(proxy.requests) == (1 if waited > 0.1 else 2)
 
 
 def test_threads(node: Node) -> None:

@@ -93,6 +93,16 @@ def test_unknown_items_have_one_id(client: Client, proxy: Proxy) -> None:
     assert client.add_items("s", ["a", "b"], id=caught.value.id) == 2
 
 
+def test_unknown_events_have_no_single_id(client: Client, proxy: Proxy) -> None:
+    proxy.faults = [lose_response, refuse(403)]
+    with pytest.raises(UnknownOutcomeError) as caught:
+        client.send_events([Event("c"), Event("c")])
+    with pytest.raises(AttributeError, match="parts"):
+        client.send_events([Event("c", id=caught.value.id)])
+    client.send_events(Event("c", id=part.id) for part in caught.value.parts)
+    assert client.get("c") == 2
+
+
 def test_refusals_and_failures_to_connect_are_not_applied(connect: Connect, proxy: Proxy) -> None:
     proxy.faults = [BUSY, refuse(429)]
     with pytest.raises(QuotaExceededError):

@@ -11,7 +11,7 @@ ROOT = Path(__file__).parents[1]
 
 
 def test_readme_in_an_empty_project(node: Node, tmp_path: Path) -> None:
-    """Runs the examples as one program. A comment after a print is its output."""
+    """Runs and type-checks the examples as one program. A comment after a print is its output."""
     offline = ["--no-index", "--no-deps", "--no-build-isolation"]  # the dependencies are the pinned ones
     subprocess.check_call([sys.executable, "-m", "pip", "install", *offline, "--target", tmp_path, ROOT])
     assert (tmp_path / "quipu_client" / "py.typed").exists()
@@ -26,3 +26,5 @@ def test_readme_in_an_empty_project(node: Node, tmp_path: Path) -> None:
     want = re.findall(r"print\(.*\)  # (.*)", program)
     assert want
     assert subprocess.check_output([sys.executable, "-c", program], cwd=tmp_path, text=True).splitlines() == want
+    (tmp_path / "readme.py").write_text("# mypy: allow-untyped-calls\n" + program)  # for redis-py
+    subprocess.check_call([sys.executable, "-m", "mypy", "src", tmp_path / "readme.py"], cwd=ROOT)

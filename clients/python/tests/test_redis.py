@@ -15,7 +15,7 @@ import redis
 import redis.asyncio
 from harness import DEAD_ADDRESS, PATIENCE, Node, Proxy
 
-from quipu_client.redis import _WITHOUT_ID, DjangoRedis, Redis, UnknownOutcomeError, UnsupportedError
+from quipu_client.redis import _STATEFUL, _WITHOUT_ID, DjangoRedis, Redis, UnknownOutcomeError, UnsupportedError
 
 SCRIPT = "return redis.call('INCRBY', KEYS[1], ARGV[1])"
 databases = itertools.count(1)
@@ -47,7 +47,7 @@ class Relay(socketserver.BaseRequestHandler):
                     return
                 if source is node:
                     self.request.sendall(data)
-                elif b"QUIPU.ONCE" not in data or not self.server.faults:
+                elif not self.server.faults or (b"QUIPU.ONCE" not in data and b"MULTI" not in data):
                     node.sendall(data)
                 else:
                     fault = self.server.faults.pop(0)
@@ -111,6 +111,89 @@ def test_transaction(client: Any, proxy: Proxy) -> None:
     assert pipeline.execute() == [3, 4]
 
 
+def transact(client: Any, commands: str) -> Any:
+    pipeline = client.pipeline()
+    for command in commands.split(","):
+        pipeline.execute_command(*command.encode().split())
+    return pipeline.execute()
+
+
+@pytest.mark.parametrize(
+    "commands",
+    [
+        "GET k, TTL k, MGET k new",
+        "INCR k, TTL k",
+        "GET k, INCR new",
+        "GET k, MSET new 1",
+        "SET k 0 EX 3600 NX, INCRBY k 5, PEXPIRE k 3600000, GET k",
+        "SETNX new 0, INCR new, EXPIREAT new 99999999999",
+        "HSETNX new f 0, HINCRBY new f 1",
+        "EXPIRE new 3600 NX, INCR new, TTL new",
+        "GETDEL new, DEL new, SET new 2",
+        "INCR k, SET k 7 XX",
+        "SADD new a, SCARD new",
+        "PING, INCR k",
+    ],
+)
+def test_resent_transaction_has_the_same_effect(client: Any, proxy: Proxy, commands: str) -> None:
+    results = []
+    for faults in [], [LOST_REPLY]:
+        client.delete("new")
+        client.set("k", 1)
+        proxy.faults = faults
+        results.append((transact(client, commands), client.mget("k", "new")))
+    assert results[0] == results[1]
+
+
+def test_unrepeatable_transactions_are_refused(client: Any) -> None:
+    for commands in [
+        "GET k, DEL a k",
+        "MGET a k, MSET b 1 k 1",
+        "GETEX k, RENAME a k",
+        "GET k, FLUSHDB",
+        "GET k, EVAL return 1 k",
+        "EVAL return 1 k, INCR k",
+        "set k 0 xx, INCRBY k 5",
+        "SETNX k 1, INCR k, GETDEL k",
+        "SET k 0 NX GET, INCR k",
+        "SET k 0 NX, EXPIRE k 0",
+        "SET k 0 NX, PEXPIREAT k 99999999999",
+        "INCREX k UBOUND 0, DECR k",
+        "QUIPU.ONCE id REPLAYED SETNX k 1, DEL k",
+        "SELECT 1, INCR k",
+    ]:
+        with pytest.raises(UnsupportedError):
+            transact(client, "INCR first," + commands)
+    with pytest.raises(UnsupportedError):
+        client.pipeline().get(1).incr(memoryview(b"1")).execute()
+    assert client.dbsize() == 0
+
+
+def test_transaction_loads_its_script(client: Any, proxy: Proxy) -> None:
+    proxy.faults = [LOST_REPLY]
+    assert client.register_script(SCRIPT)(["c"], [2], client.pipeline().incr("c")).execute() == [1, 3]
+
+
+def test_transaction_of_reads_is_never_unknown(client: Any, proxy: Proxy) -> None:
+    client.retry_timeout = 0
+    proxy.faults = [LOST_REPLY]
+    with pytest.raises(redis.ConnectionError):
+        client.pipeline().get("c").execute()
+
+
+def test_unknown_pipeline_lists_every_command(client: Any, proxy: Proxy) -> None:
+    proxy.faults = [Fault(True, b":1\r\n"), DENIED, LOST_REPLY, DENIED]
+    pipeline = client.pipeline(transaction=False).get("c")
+    with pytest.raises(UnknownOutcomeError) as caught:
+        pipeline.incr("c").incr("c").incr("c").incr("c").execute()
+    parts = caught.value.parts
+    assert [part.outcome for part in parts] == ["applied", "applied", "not_applied", "unknown", "not_applied"]
+    assert (parts[0].id, parts[1].result) == (None, 1)
+    assert parts[-1].error and parts[-1].error.code == "unsent"
+    assert not hasattr(caught.value, "id")
+    assert [client.execute_command("QUIPU.ONCE", part.id, "INCR", "c") for part in parts[1:]] == [1, 3, 2, 4]
+
+
 def test_later_refusal_leaves_outcome_unknown(client: Any, proxy: Proxy) -> None:
     proxy.faults = [LOST_REPLY, DENIED]
     with pytest.raises(UnknownOutcomeError) as caught:
@@ -140,8 +223,6 @@ def test_reloaded_script_keeps_its_id(client: Any, proxy: Proxy) -> None:
 def test_unsafe_features_are_errors(client: Any) -> None:
     with pytest.raises(UnsupportedError, match="WATCH"):
         client.transaction(lambda pipeline: pipeline.incr("c"), "c")
-    with pytest.raises(UnsupportedError, match="GET"):
-        client.pipeline().get("c").incr("c").execute()
     with pytest.raises(UnsupportedError, match="asyncio"):
         Redis(connection_pool=redis.asyncio.ConnectionPool())
     for command in ["MULTI", "SELECT 1"]:
@@ -153,8 +234,7 @@ def test_unsafe_features_are_errors(client: Any) -> None:
 def test_commands_without_id_match_the_server(client: Any) -> None:
     client.set_response_callback("COMMAND", list)
     other_than_writes = {name.decode().upper() for name, _, flags, *_ in client.command() if b"write" not in flags}
-    stateful = {"AUTH", "DISCARD", "EXEC", "HELLO", "MULTI", "RESET", "SELECT", "UNWATCH", "WATCH"}
-    assert other_than_writes - stateful == _WITHOUT_ID
+    assert other_than_writes - _STATEFUL == _WITHOUT_ID
 
 
 def test_django_never_sees_a_response_error(client: Any, proxy: Proxy) -> None:

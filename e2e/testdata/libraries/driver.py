@@ -94,7 +94,7 @@ def describe(error):
         case quipu.NotAppliedError():
             return {"outcome": f"not applied: {error.code}"}
         case quipu.UnknownOutcomeError():
-            return {"outcome": "unknown", "id": error.id}
+            return {"outcome": "unknown", "id": getattr(error, "id", None)}
         case quipu.PartlyAppliedError():
             return {"outcome": "partial"}
     return {"outcome": "untyped error"}

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import copy
-import functools
+import inspect
 import ssl
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
-from typing import Concatenate, ParamSpec, TypeVar, cast
+from typing import Any, Concatenate, ParamSpec, TypeVar, cast
 
 from ._client import DEFAULT_ATTEMPT_TIMEOUT, DEFAULT_SERVER, DEFAULT_TIMEOUT, AsyncClient
 from ._transport import BlockingTransport
@@ -27,18 +27,26 @@ def _finish(call: Awaitable[T]) -> T:
     raise AssertionError("a blocking call awaited something other than its transport")
 
 
+def _describe(wrapper: Any, method: Any) -> None:
+    """Gives a method of Client the name, documentation and signature that help shows."""
+    wrapper.__name__ = method.__name__.replace("aclose", "close")
+    wrapper.__qualname__ = f"Client.{wrapper.__name__}"
+    wrapper.__doc__ = method.__doc__
+    signature = inspect.signature(method)
+    wrapper.__signature__ = signature.replace(return_annotation=signature.return_annotation.removeprefix("Async"))
+
+
 def _method(method: Callable[Concatenate[AsyncClient, P], Awaitable[T]]) -> Callable[Concatenate[Client, P], T]:
-    @functools.wraps(method)
     def call(self: Client, /, *args: P.args, **kwargs: P.kwargs) -> T:
         return _finish(method(self._calls, *args, **kwargs))
 
+    _describe(call, method)
     return call
 
 
 def _iterator(
     method: Callable[Concatenate[AsyncClient, P], AsyncIterator[T]],
 ) -> Callable[Concatenate[Client, P], Iterator[T]]:
-    @functools.wraps(method)
     def iterate(self: Client, /, *args: P.args, **kwargs: P.kwargs) -> Iterator[T]:
         elements = method(self._calls, *args, **kwargs)
         while True:
@@ -47,6 +55,7 @@ def _iterator(
             except StopAsyncIteration:
                 return
 
+    _describe(iterate, method)
     return iterate
 
 

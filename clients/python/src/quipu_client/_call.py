@@ -25,6 +25,7 @@ T = TypeVar("T")
 
 _MIN_BACKOFF = 0.01
 _MAX_BACKOFF = 1.0
+_SLOW_ATTEMPT = 0.1  # seconds after which a canceled attempt counts against its server
 _jitter = random.SystemRandom()  # independent of the application's seed, and of forks
 _log = logging.getLogger("quipu_client")
 
@@ -66,7 +67,7 @@ class Entry:
             return Part(self.id, "not_applied", None, self.failure.error)
         # A refusal says nothing about an earlier attempt, which may even be still on its way.
         error = UnknownOutcomeError(f"the outcome is unknown: repeat the write only with the ID {self.id!r}")
-        error.id = self.id
+        error._id = self.id
         error.__cause__ = self.failure.error
         return Part(self.id, "unknown", None, error)
 
@@ -138,7 +139,7 @@ class Call(Generic[T]):
             error = PartlyAppliedError(f"{len(errors)} of {len(parts)} parts failed, and the rest are applied: {first}")
         else:
             error = copy.copy(first)
-        error.id = id
+        error._id = id
         error.parts = parts
         error.__cause__ = first.__cause__
         return error
@@ -198,8 +199,14 @@ class Cluster:
         for number in itertools.count(1):
             pending = [entry for entry in call.entries if not entry.applied]
             attempt = Attempt(self._request(self._servers[index], call, pending), self._attempt_timeout, deadline)
+            start = time.monotonic()
             try:
                 await self.transport.send(attempt)
+            except BaseException:
+                # Callers that give up before the attempt's timeout would otherwise never leave a hung server.
+                if self._current == index and time.monotonic() - start >= _SLOW_ATTEMPT:
+                    self._current = (index + 1) % len(self._servers)
+                raise
             finally:
                 call.record(pending, attempt)
             temporary = [entry.failure.error for entry in pending if entry.failure and entry.failure.retryable]

@@ -26,8 +26,7 @@ class QuipuError(Exception):
 
     code: str
     """The server's error code, such as "out-of-bounds", or the reason why it rejected an event."""
-    id: str | None = None
-    """The ID with which to repeat the call. Several operations or events have their IDs in parts instead."""
+    _id: str | None = None
     parts: tuple[Part, ...] = ()
     """The outcome of each operation or event, in order. It is empty if the library refused an argument."""
 
@@ -35,6 +34,13 @@ class QuipuError(Exception):
         super().__init__(message)
         if code is not None:
             self.code = code
+
+    @property
+    def id(self) -> str:
+        """The ID with which to repeat the call. If it has none or several, this raises AttributeError: use parts."""
+        if self._id is None:  # a call with id=None would get a new ID, and count twice
+            raise AttributeError("the call has no single ID: repeat each write with its own ID from .parts")
+        return self._id
 
 
 class UnknownOutcomeError(QuipuError):

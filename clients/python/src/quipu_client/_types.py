@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from dataclasses import KW_ONLY, dataclass
 from datetime import date, datetime, timedelta
 from decimal import Decimal
+from types import EllipsisType
 from typing import Literal
 
 from ._values import Amount
@@ -104,12 +105,15 @@ class ItemSet:
 
 @dataclass(frozen=True)
 class Event:
-    """Adds a value to a counter, or an item to a set, and to its history. An event with neither adds 1."""
+    """Adds a value to a counter, or an item to a set, and to its history. An event with neither adds 1.
+
+    None is an error for both, so that missing data does not count as 1.
+    """
 
     name: str
-    value: Amount | None = None
+    value: Amount | EllipsisType = ...
     _: KW_ONLY
-    item: str | None = None
+    item: str | EllipsisType = ...
     subject: str | None = None
     """The customer or user who caused the event."""
     labels: Mapping[str, str] | None = None

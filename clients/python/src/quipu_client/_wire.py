@@ -74,8 +74,8 @@ def encode_event(event: Event) -> dict[str, Any]:
     return without_none(
         id=id_or_new(event.id),
         name=event.name,
-        value=encode_optional_amount("value", event.value),
-        item=event.item,
+        value=None if event.value is ... else encode_amount("value", event.value),
+        item=None if event.item is ... else check_text("item", event.item),
         subject=event.subject,
         labels=dict(event.labels) if event.labels else None,
         time=encode_time("time", event.time),

@@ -18,6 +18,7 @@ from redis.exceptions import NoScriptError, TryAgainError
 from . import _errors
 from ._call import backoff
 from ._client import DEFAULT_TIMEOUT
+from ._transaction import Step, find_conflict
 from ._values import new_id
 
 __all__ = ["DjangoRedis", "Redis", "UnknownOutcomeError", "UnsupportedError"]
@@ -31,13 +32,8 @@ _WITHOUT_ID = {
     "MGET", "PEXPIRETIME", "PING", "PTTL", "QUIPU.AGE", "QUIT", "RANDOMKEY", "READONLY", "READWRITE", "SCAN", "SCARD",
     "SCRIPT", "SISMEMBER", "SLOWLOG", "SMEMBERS", "SMISMEMBER", "SSCAN", "STRLEN", "TIME", "TOUCH", "TTL", "TYPE",
 }
-# The retry of a transaction replays its applied writes, but runs reads and refused writes again. After GET and DEL, it
-# would return no value, and after SETNX and DEL it would create the key. These commands have no such problem.
-_IN_TRANSACTION = {
-    "DECR", "DECRBY", "EXPIRE", "EXPIREAT", "HINCRBY", "HINCRBYFLOAT", "HSET", "INCR", "INCRBY", "INCRBYFLOAT",
-    "PEXPIRE", "PEXPIREAT", "SADD", "SREM",
-}
 # fmt: on
+_STATEFUL = {"AUTH", "DISCARD", "EXEC", "HELLO", "MULTI", "RESET", "SELECT", "UNWATCH", "WATCH"}
 _MAX_SCRIPTS = 1000
 
 
@@ -51,7 +47,7 @@ class UnsupportedError(redis.RedisError):
 
 @dataclass
 class _Command:
-    id: str
+    id: str | None  # None for a read
     name: str
     args: list[Any]
     options: dict[str, Any]
@@ -59,6 +55,8 @@ class _Command:
     @staticmethod
     def parse(args: tuple[Any, ...], options: dict[str, Any]) -> "_Command":
         name, *rest = args[0].split() + list(args[1:])  # redis-py also splits the first argument
+        if _text(name).upper() in _WITHOUT_ID:
+            return _Command(None, _text(name).upper(), rest, options)
         id = new_id()
         if _text(name).upper() == "QUIPU.ONCE":
             id, name, *rest = rest
@@ -67,7 +65,20 @@ class _Command:
         return _Command(_text(id), _text(name).upper(), rest, options)
 
     def words(self) -> tuple[Any, ...]:
+        if self.id is None:
+            return self.name, *self.args
         return "QUIPU.ONCE", self.id, self.name, *self.args
+
+    def unanswered(self) -> _errors.Part:
+        return _errors.Part(self.id, "not_applied" if self.id is None else "unknown", None, None)
+
+    def answered(self, reply: Any) -> _errors.Part:
+        if isinstance(reply, Exception):
+            return self.not_applied(str(reply), "refused")
+        return _errors.Part(self.id, "applied", reply, None)
+
+    def not_applied(self, message: str, code: str) -> _errors.Part:
+        return _errors.Part(self.id, "not_applied", None, _errors.NotAppliedError(message, code))
 
 
 class Redis(redis.Redis):
@@ -87,7 +98,7 @@ class Redis(redis.Redis):
 
     def execute_command(self, *args: Any, **options: Any) -> Any:
         command = _Command.parse(args, options)
-        if command.name in _WITHOUT_ID:
+        if command.id is None:
             return super().execute_command(*args, **options)
         [reply] = self._write([command], lambda connection: [self._send_one(connection, command)])
         if isinstance(reply, Exception):
@@ -138,8 +149,8 @@ class Redis(redis.Redis):
             if not any(map(_is_temporary, errors)) or time.monotonic() + delay >= deadline:
                 break
             time.sleep(delay)
-        if errors and maybe_applied:
-            raise _unknown(commands) from errors[0]
+        if errors and maybe_applied and any(command.id for command in commands):
+            raise _unknown([command.unanswered() for command in commands]) from errors[0]
         if replies is None:
             raise errors[0]
         return replies
@@ -147,12 +158,16 @@ class Redis(redis.Redis):
     def _send_one(self, connection: Any, command: _Command) -> Any:
         connection.send_command(*command.words())
         reply = _read(connection)
-        if isinstance(reply, NoScriptError) and command.name == "EVALSHA":
-            sha, *rest = command.args
-            if source := self._scripts.get(_text(sha)):
-                # The caller would load the script and use a new ID, although an earlier attempt may still be applied.
-                return self._send_one(connection, _Command(command.id, "EVAL", [source, *rest], command.options))
+        if isinstance(reply, NoScriptError) and (inlined := self._inline_script(command)):
+            # The caller would load the script and use a new ID, although an earlier attempt may still be applied.
+            return self._send_one(connection, inlined)
         return self._convert(command, reply)
+
+    def _inline_script(self, command: _Command) -> _Command | None:
+        """Returns the EVAL for an EVALSHA of a known script."""
+        if command.name == "EVALSHA" and command.args and (source := self._scripts.get(_text(command.args[0]))):
+            return _Command(command.id, "EVAL", [source, *command.args[1:]], command.options)
+        return None
 
     def _send_transaction(self, connection: Any, commands: list[_Command]) -> list[Any]:
         lines = [("MULTI",), *(command.words() for command in commands), ("EXEC",)]
@@ -202,37 +217,49 @@ class _Pipeline(Pipeline):
 
     def execute(self, raise_on_error: bool = True) -> list[Any]:
         try:
+            for script in self.scripts:
+                self._client._remember(script.script)
+            commands = [_Command.parse(args, options) for args, options in self.command_stack]
             atomic = self._atomic or self.explicit_transaction
-            replies = self._run_transaction() if atomic and self.command_stack else self._run_each()
+            replies = self._run_transaction(commands) if atomic and commands else self._run_each(commands)
             if raise_on_error:
                 self.raise_first_error(self.command_stack, replies)
             return replies
         finally:
             self.reset()
 
-    def _run_transaction(self) -> list[Any]:
-        commands = [_Command.parse(args, options) for args, options in self.command_stack]
+    def _run_transaction(self, commands: list[_Command]) -> list[Any]:
+        encode = self._client.get_encoder().encode
+        steps = []
         for command in commands:
-            if command.name not in _IN_TRANSACTION:
-                raise UnsupportedError(
-                    f"a transaction with {command.name} cannot be retried exactly once: "
-                    "use a Lua script, or pipeline(transaction=False) if it need not be atomic"
-                )
+            if command.name in _STATEFUL:
+                raise UnsupportedError(f"a transaction with {command.name} cannot be retried exactly once")
+            args = [bytes(encode(arg)).decode(errors="replace") for arg in command.args]
+            steps.append(Step(command.name, args, writes=command.id is not None))
+        if conflict := find_conflict(steps):
+            raise UnsupportedError(
+                f"a transaction with {conflict} of the same key cannot be retried exactly once: "
+                "use one Lua script, or pipeline(transaction=False) if it need not be atomic"
+            )
+        commands = [self._client._inline_script(command) or command for command in commands]
         return self._client._write(commands, lambda connection: self._client._send_transaction(connection, commands))
 
-    def _run_each(self) -> list[Any]:
+    def _run_each(self, commands: list[_Command]) -> list[Any]:
         """Finishes each command before it sends the next, because a retry could otherwise change their order."""
-        for script in self.scripts:
-            self._client._remember(script.script)
         replies: list[Any] = []
-        for args, options in self.command_stack:
+        for command, (args, options) in zip(commands, self.command_stack, strict=True):
             try:
-                replies.append(self._client.execute_command(*args, **options))
+                words = args if command.id is None else command.words()
+                replies.append(self._client.execute_command(*words, **options))
             except redis.ResponseError as error:
                 replies.append(error)
+            except UnknownOutcomeError as error:
+                parts = [*map(_Command.answered, commands, replies), command.unanswered()]
+                parts += [later.not_applied("the command was not sent", "unsent") for later in commands[len(parts) :]]
+                raise _unknown(parts) from error.__cause__
             except redis.RedisError as error:
-                if not replies or isinstance(error, UnknownOutcomeError):
-                    self.annotate_exception(error, len(replies) + 1, args)
+                if not replies:
+                    self.annotate_exception(error, 1, args)
                     raise
                 # A ConnectionError would suggest that the whole pipeline is safe to repeat.
                 raise redis.RedisError(f"the pipeline stopped after {len(replies)} commands: {error}") from error
@@ -263,10 +290,10 @@ def _is_temporary(error: redis.RedisError) -> bool:
     return isinstance(error, temporary) or str(error).startswith(("UNKNOWN ", "BUSY ", "RATELIMIT "))
 
 
-def _unknown(commands: list[_Command]) -> UnknownOutcomeError:
+def _unknown(parts: list[_errors.Part]) -> UnknownOutcomeError:
     error = UnknownOutcomeError("the outcome is unknown: repeat the writes only with QUIPU.ONCE and the IDs in .parts")
-    error.parts = tuple(_errors.Part(command.id, "unknown", None, None) for command in commands)
-    if len(commands) == 1:
-        error.id = commands[0].id
+    error.parts = tuple(parts)
+    if len(parts) == 1:
+        error._id = parts[0].id
         error.args = (f"the outcome is unknown: repeat the write only with QUIPU.ONCE and the ID {error.id!r}",)
     return error
