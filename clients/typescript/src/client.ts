@@ -1,4 +1,14 @@
-import { type Amount, checkName, encodeAmount, encodeJson, encodeSegment, newId, type Query } from './encode.js';
+import { createHash } from 'node:crypto';
+import {
+  type Amount,
+  checkId,
+  checkName,
+  encodeAmount,
+  encodeJson,
+  encodeSegment,
+  newId,
+  type Query,
+} from './encode.js';
 import { BatchError, invalid, UnknownOutcomeError } from './errors.js';
 import type * as wire from './openapi.js';
 import { Entry, Retrier, refuseOptions } from './retry.js';
@@ -37,7 +47,7 @@ export class Client {
   #retrier: Retrier;
 
   constructor(options: ClientOptions = {}) {
-    if (typeof options !== 'object') throw invalid('options', 'must be an object, such as { addresses: url }');
+    if (typeof options !== 'object') throw invalid('options', 'must be an object, such as { servers: url }');
     const { tenant = 'default', ...rest } = options;
     this.tenant = checkName('tenant', tenant);
     this.#retrier = new Retrier(rest);
@@ -100,7 +110,7 @@ export class Client {
    * Otherwise, an operation that is retried can be applied after later ones. A batch must not read a name before it
    * writes it: use the field `old` of the write's result.
    *
-   * @throws {BatchError} if any operation fails.
+   * @throws {BatchError} if any of several operations fails. A single operation throws its own error.
    */
   async batch(operations: readonly Operation[], options: BatchOptions = {}): Promise<wire.Result[]> {
     const { atomic = false, ...call } = options;
@@ -112,7 +122,8 @@ export class Client {
   /**
    * Counts up to 10,000 events.
    *
-   * @throws {BatchError} if any event is rejected or fails. The others may have been counted.
+   * @throws {BatchError} if any of several events is rejected or fails. The others may have been counted. A single
+   * event throws its own error.
    */
   async sendEvents(events: readonly UsageEvent[], options: CallOptions = {}): Promise<EventStatus[]> {
     const entries = events.map(
@@ -129,7 +140,7 @@ export class Client {
       return [values].flat().map((value) => `${key}=${value}`);
     });
     const limit = rest.top === undefined ? ROWS_PER_PAGE : undefined;
-    const query = { label, limit, ...rest, name, by: by?.join(',') || undefined };
+    const query = { label, limit, ...rest, name, by: [by].flat().join(',') || undefined };
     const readPage = (cursor?: string) =>
       this.#read<wire.Usage>('usage', 'rows', { ...query, cursor }, { signal, timeoutMs });
 
@@ -219,7 +230,7 @@ export class Client {
 
   #encodeOperation({ id = newId(), key, tenant, ...operation }: Operation & wire.Op): Entry<wire.Result> {
     refuseOptions({ key, tenant }); // the HTTP API has these fields, but here they would be overwritten
-    const writeId = READS.has(operation.op) ? undefined : checkName('id', id);
+    const writeId = READS.has(operation.op) ? undefined : checkId(id);
     return new Entry(encodeJson({ ...operation, tenant: this.tenant, key: writeId }), writeId);
   }
 
@@ -232,8 +243,12 @@ export class Client {
     const { id = newId(), ...call } = options;
     if (!items || typeof items !== 'object') throw invalid('items', 'must be a collection, such as an array');
     // Each item needs its own ID, which must not depend on the caller's order. The first keeps the call's ID, so that
-    // the server rejects the batch if that is an expired UUIDv7.
-    const operations = [...new Set(items)].sort().map((item, i) => ({ op, name, item, id: i > 0 ? `${id}/${i}` : id }));
+    // the server rejects the batch if that is an expired UUIDv7. All libraries must derive the same IDs.
+    const prefix = createHash('sha256').update(checkId(id)).digest('hex').slice(0, 32);
+    const operations = [...new Set(items)]
+      .map((item) => Buffer.from(checkName('item', item)))
+      .sort(Buffer.compare)
+      .map((item, i) => ({ op, name, item: item.toString(), id: i > 0 ? `${prefix}/${i}` : id }));
     try {
       const results = await this.batch(operations, { ...call, atomic: true });
       return results.filter((result) => result.changed).length;
@@ -271,6 +286,7 @@ export class Client {
   }
 
   async #sendAll<T>(route: Route<T>, entries: Entry<T>[], options: CallOptions): Promise<T[]> {
+    if (entries.length === 1) return [await this.#sendOne(route, entries[0] as Entry<T>, options)];
     await this.#retrier.run(route, entries, options);
     const outcomes = entries.map((entry) => entry.outcome(options.signal));
     if (!outcomes.every((each) => each.outcome === 'applied')) throw new BatchError(outcomes);

@@ -1,5 +1,5 @@
-// Encodes arguments. It refuses only what JSON, URLs or the server would silently change, and leaves other checks to
-// the server.
+// Encodes arguments. It refuses what JSON, URLs or the server would silently change. It also refuses illegal names and
+// IDs, for which the server would reject a whole shared request. Other checks are left to the server.
 import { randomUUID } from 'node:crypto';
 import { inspect } from 'node:util';
 import { invalid } from './errors.js';
@@ -7,6 +7,7 @@ import { invalid } from './errors.js';
 /** An exact number: a safe integer, a bigint, or a string with up to 18 decimal places, such as `'0.25'`. */
 export type Amount = number | bigint | string;
 
+const MAX_NAME_BYTES = 512;
 const MAX_PLACES = 18;
 const MAX_AMOUNT_LENGTH = 128;
 const DECIMAL = /^-?(0|[1-9]\d*)(?:\.(\d+))?(?:e([+-]?\d+))?$/i;
@@ -20,12 +21,21 @@ export function newId(): string {
   return `${time.slice(0, 8)}-${time.slice(8)}-7${randomUUID().slice(15)}`;
 }
 
-/** Returns value if it is a string that has a UTF-8 encoding and is not empty. */
+/** Returns value if it is a legal name, item, or ID of an event or reservation. */
 export function checkName(field: string, value: unknown): string {
   if (typeof value !== 'string' || value === '') {
     throw invalid(field, `must be a string that is not empty, not ${inspect(value)}`);
   }
+  if (Buffer.byteLength(value) > MAX_NAME_BYTES || /\p{Cc}/u.test(value)) {
+    throw invalid(field, `must have at most ${MAX_NAME_BYTES} bytes, and no control characters`);
+  }
   return checkText(field, value);
+}
+
+/** Returns id if it is a legal ID of an operation. */
+export function checkId(id: unknown): string {
+  if (typeof id === 'string' && /^[!-~]{1,128}$/.test(id)) return id;
+  throw invalid('id', `must be 1 to 128 visible ASCII characters, not ${inspect(id)}`);
 }
 
 function checkText(field: string, text: string): string {
@@ -53,9 +63,10 @@ export function encodeJson(entry: object): string {
   return JSON.stringify(entry, function (this: unknown, field: string, value: unknown) {
     checkText('a label name', field);
     const isLabel = 'labels' in entry && this === entry.labels;
-    // An undefined delta is a bug in the caller. JSON would omit it, and the server would count 1.
+    // An undefined delta or item is a bug in the caller. JSON would omit it, and the server would count 1.
     const isAmount = COUNTED_FIELDS.has(field) || (BOUND_FIELDS.has(field) && value !== undefined);
     if (isAmount && !isLabel) return encodeAmount(field, value);
+    if ((field === 'name' || field === 'item') && !isLabel) return checkName(field, value);
     if (typeof value === 'string') return checkText(field, value);
     if (typeof value === 'bigint' || value instanceof Map) throw invalid(field, `cannot be ${inspect(value)}`);
     return value;

@@ -3,17 +3,13 @@
 // Every command of an ioredis client passes through its sendCommand method, also in pipelines and transactions. once
 // replaces that method, and sends each write as QUIPU.ONCE with an ID. That also makes it safe for ioredis to resend
 // commands after it reconnects.
-import { Command, type Redis } from 'ioredis';
+import { Command, type Pipeline, type Redis } from 'ioredis';
+import { kExec } from 'ioredis/built/autoPipelining.js';
 import { newId } from './encode.js';
 import { BatchError, invalid, UnknownOutcomeError } from './errors.js';
-import { backoffMs, checkTimeout, DEFAULT_TIMEOUT_MS, wait } from './time.js';
+import { checkOrder, WRITES } from './pipeline.js';
+import { backoffMs, checkTimeout, DEFAULT_ATTEMPT_TIMEOUT_MS, DEFAULT_TIMEOUT_MS, wait } from './time.js';
 
-// A test compares this list with the server's.
-const WRITES = new Set(
-  `decr decrby del eval evalsha expire expireat flushall flushdb getdel getex getset hdel hincrby hincrbyfloat hmset
-  hset hsetnx incr incrby incrbyfloat increx mset msetnx persist pexpire pexpireat psetex quipu.once rename renamenx
-  sadd set setex setnx srem unlink`.split(/\s+/),
-);
 const RETRYABLE = /^(UNKNOWN|TRYAGAIN|BUSY|RATELIMIT) /;
 
 /** The buffer of a pipeline, or undefined for a single command. */
@@ -33,9 +29,13 @@ export interface OnceOptions {
 export function once<T extends Redis>(redis: T, options: OnceOptions = {}): T {
   if (redis.isCluster) throw invalid('the client', 'must not be a Cluster: every Quipu node serves all keys');
   const interceptor = new Interceptor(redis, checkTimeout('timeoutMs', options.timeoutMs ?? DEFAULT_TIMEOUT_MS));
+  redis.options.socketTimeout ??= DEFAULT_ATTEMPT_TIMEOUT_MS; // otherwise, ioredis never leaves a silent connection
+  const { pipeline, multi } = redis;
   const duplicate = redis.duplicate.bind(redis);
   return Object.assign(redis, {
     sendCommand: (command: Command, stream: Stream) => interceptor.sendCommand(command, stream),
+    pipeline: (...args: unknown[]) => interceptor.guard(Reflect.apply(pipeline, redis, args)),
+    multi: (...args: unknown[]) => interceptor.guard(Reflect.apply(multi, redis, args)),
     duplicate: (override?: object) => once(duplicate(override), options),
   });
 }
@@ -57,6 +57,8 @@ class Interceptor {
   readonly #timeoutMs: number;
   /** After a refused command, the rest of its pipeline is refused too, because it may depend on that command. */
   readonly #refusedPipelines = new WeakMap<object, Error>();
+  /** The first commands of pipelines that are not safe to resend. */
+  readonly #refusedCommands = new WeakMap<Command, Error>();
   /** The ID of each command since MULTI, or undefined for a read. ioredis submits a transaction synchronously. */
   #transaction: (string | undefined)[] | undefined;
 
@@ -64,6 +66,19 @@ class Interceptor {
     this.#redis = redis;
     this.#send = redis.sendCommand.bind(redis);
     this.#timeoutMs = timeoutMs;
+  }
+
+  /** Makes a pipeline or transaction check all of its commands before it sends the first. */
+  guard(pipeline: Pipeline): Pipeline {
+    const exec = pipeline.exec.bind(pipeline);
+    pipeline.exec = (...args) => {
+      const commands: Command[] = Reflect.get(pipeline, '_queue');
+      // An automatic pipeline holds concurrent calls, for which any order is correct.
+      const refusal = kExec in pipeline ? undefined : checkOrder(commands);
+      if (refusal) this.#refusedCommands.set(commands[0] as Command, refusal);
+      return exec(...args);
+    };
+    return pipeline;
   }
 
   sendCommand(command: Command, stream: Stream): unknown {
@@ -99,11 +114,7 @@ class Interceptor {
     if (name === 'watch') return refuse('use a script');
     if (name === 'multi' && !stream) return refuse('chain the commands, as in redis.multi().incr(key).exec()');
     if (name === 'select' && command.args[0] !== String(this.#redis.options.db)) return refuse('set the option db');
-    if (stream && WRITES.has(name) && this.#transaction?.includes(undefined)) {
-      // A resent transaction replays its writes, but reads again. GET and DEL would then return no value.
-      return refuse('put the reads of a transaction after its writes, or use GETDEL or a script');
-    }
-    return stream && this.#refusedPipelines.get(stream);
+    return this.#refusedCommands.get(command) ?? (stream && this.#refusedPipelines.get(stream));
   }
 
   async #write(command: Command, stream: Stream): Promise<unknown> {

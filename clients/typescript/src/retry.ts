@@ -2,12 +2,11 @@
 import { invalid, NotAppliedError, type Outcome, UnknownOutcomeError } from './errors.js';
 import { Failure, type Route } from './routes.js';
 import { Dispatcher } from './sharing.js';
-import { backoffMs, checkTimeout, DEFAULT_TIMEOUT_MS, wait } from './time.js';
+import { backoffMs, checkTimeout, DEFAULT_ATTEMPT_TIMEOUT_MS, DEFAULT_TIMEOUT_MS, wait } from './time.js';
 import { type Reply, Transport } from './transport.js';
 import type { CallOptions, ClientOptions } from './types.js';
 
 const DEFAULT_ADDRESS = 'http://127.0.0.1:8080';
-const DEFAULT_ATTEMPT_TIMEOUT_MS = 7000; // above the server's default deadline, so that its answer arrives first
 
 /** An operation, event or quota request, and what its attempts have shown so far. */
 export class Entry<T> {
@@ -63,10 +62,10 @@ export class Retrier {
   #current = 0;
 
   constructor(options: Omit<ClientOptions, 'tenant'>) {
-    const { addresses = DEFAULT_ADDRESS, timeoutMs, attemptTimeoutMs, token, fetch, ...unknown } = options;
+    const { servers = DEFAULT_ADDRESS, timeoutMs, attemptTimeoutMs, token, fetch, ...unknown } = options;
     refuseOptions(unknown);
-    this.#addresses = [addresses].flat().map(parseAddress);
-    if (this.#addresses.length === 0) throw invalid('addresses', 'must not be empty');
+    this.#addresses = [servers].flat().map(parseAddress);
+    if (this.#addresses.length === 0) throw invalid('servers', 'must not be empty');
     this.#timeoutMs = checkTimeout('timeoutMs', timeoutMs ?? DEFAULT_TIMEOUT_MS);
     this.#attemptTimeoutMs = checkTimeout('attemptTimeoutMs', attemptTimeoutMs ?? DEFAULT_ATTEMPT_TIMEOUT_MS);
     this.#dispatcher = new Dispatcher(new Transport(token, fetch));
@@ -143,11 +142,12 @@ export function refuseOptions(options: object): void {
   }
 }
 
-function parseAddress(address: string): string {
+function parseAddress(server: string): string {
+  const address = /^[^/]+:\d+$/.test(server) ? `http://${server}` : server;
   const url = URL.canParse(address) ? new URL(address) : undefined;
   if (!url || !/^https?:$/.test(url.protocol) || url.href !== url.origin + url.pathname) {
     // The address is not quoted, because it may contain a password.
-    throw invalid('addresses', `must be URLs such as ${DEFAULT_ADDRESS}, without credentials or a query`);
+    throw invalid('servers', `must be host:port or URLs such as ${DEFAULT_ADDRESS}, without credentials or a query`);
   }
   return url.href.replace(/\/$/, '');
 }

@@ -1,13 +1,15 @@
+import { inspect } from 'node:util';
 import { invalid } from './errors.js';
 
 export const DEFAULT_TIMEOUT_MS = 30_000;
+export const DEFAULT_ATTEMPT_TIMEOUT_MS = 7000; // above the server's default deadline, so that its answer arrives first
 const MAX_TIMEOUT_MS = 2 ** 31 - 1; // setTimeout treats a longer delay as 1 ms
 const INITIAL_BACKOFF_MS = 10;
 const MAX_BACKOFF_MS = 1000;
 
 export function checkTimeout(field: string, ms: number): number {
-  if (ms > 0 && ms <= MAX_TIMEOUT_MS) return ms;
-  throw invalid(field, `must be above 0 and at most ${MAX_TIMEOUT_MS}, not ${ms}`);
+  if (typeof ms === 'number' && ms > 0 && ms <= MAX_TIMEOUT_MS) return ms;
+  throw invalid(field, `must be a number above 0 and at most ${MAX_TIMEOUT_MS}, not ${inspect(ms)}`);
 }
 
 /** Returns the delay after a number of failed rounds, from 1. The jitter is 50% in each direction. */

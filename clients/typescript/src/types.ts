@@ -8,29 +8,29 @@ export type Fetch = (
 ) => Promise<{ status: number; headers: { get(name: string): string | null }; body: unknown }>;
 
 export interface ClientOptions {
-  /** The URLs of nodes or load balancers of one cluster. The default is `http://127.0.0.1:8080`. */
-  addresses?: string | readonly string[];
+  /** Nodes or load balancers of one cluster, as `host:port` or URL. The default is `127.0.0.1:8080`. */
+  servers?: string | readonly string[] | undefined;
   /** The default is `default`. */
-  tenant?: string;
-  token?: string;
+  tenant?: string | undefined;
+  token?: string | undefined;
   /** The time limit of a call, including its retries. The default is 30 seconds. */
-  timeoutMs?: number;
+  timeoutMs?: number | undefined;
   /** The time after which a call tries the next address. The default is 7 seconds. */
-  attemptTimeoutMs?: number;
+  attemptTimeoutMs?: number | undefined;
   /** Replaces the global `fetch`. It must not retry, because that would hide an attempt that may have been applied. */
-  fetch?: Fetch;
+  fetch?: Fetch | undefined;
 }
 
 export interface CallOptions {
   /** Cancels the call. A write that was already sent then has an unknown outcome. */
-  signal?: AbortSignal;
+  signal?: AbortSignal | undefined;
   /** Overrides the client's time limit. In a listing or report, it applies to each page. */
-  timeoutMs?: number;
+  timeoutMs?: number | undefined;
 }
 
 export interface WriteOptions extends CallOptions {
   /** Identifies the write, so that repeating the call has no further effect. The default is a new ID. */
-  id?: string;
+  id?: string | undefined;
 }
 
 export interface SetOptions extends WriteOptions, Pick<wire.Op, 'ttlMs' | 'expireAtMs' | 'expiry'> {}
@@ -39,26 +39,26 @@ export interface AddOptions extends SetOptions, Pick<wire.Op, 'lower' | 'upper' 
 
 export interface BatchOptions extends CallOptions {
   /** Applies all operations or none. */
-  atomic?: boolean;
+  atomic?: boolean | undefined;
 }
 
 export interface ReserveOptions extends WriteOptions {
   /** The time until the reservation expires. The default is 10 minutes. */
-  ttlMs?: number;
+  ttlMs?: number | undefined;
 }
 
 export interface SettleOptions extends CallOptions {
   /** The quotas whose real amount differs from that of the call. */
-  quotas?: readonly wire.QuotaAmount[];
+  quotas?: readonly wire.QuotaAmount[] | undefined;
 }
 
 export interface ListOptions extends CallOptions {
-  prefix?: string;
+  prefix?: string | undefined;
 }
 
 export interface ListQuotasOptions extends ListOptions {
   /** Selects the quotas that have used at least this share of their limit, from 0 to 1. */
-  minShare?: number;
+  minShare?: number | undefined;
 }
 
 /** One operation of a batch. */
@@ -67,26 +67,26 @@ export interface Operation extends Omit<wire.Op, 'key' | 'tenant'>, Pick<WriteOp
 /** Adds a value to a counter, or an item to a set, and to the history of the period in which it occurred. */
 export interface UsageEvent extends Omit<wire.Event, 'id' | 'time'>, Pick<WriteOptions, 'id'> {
   /** When the event occurred. The default is the time at which the server receives it. */
-  time?: Date | string;
+  time?: Date | string | undefined;
 }
 
 export interface UsageOptions extends CallOptions, Partial<Pick<wire.Usage, 'step' | 'kind'>> {
   /** The start of the range: a whole hour, or a date in the tenant's time zone such as `'2026-03-01'`. */
-  from?: Date | string;
+  from?: Date | string | undefined;
   /** The end of the range, which is exclusive. */
-  to?: Date | string;
-  subject?: string;
+  to?: Date | string | undefined;
+  subject?: string | undefined;
   /** Selects the series that have, for each label, one of the given values. */
-  labels?: Record<string, string | readonly string[]>;
+  labels?: Record<string, string | readonly string[]> | undefined;
   /** What to keep apart: `subject`, label names, or `*` for all labels. */
-  by?: readonly string[];
+  by?: string | readonly string[] | undefined;
   /** Selects this many rows with the largest values. */
-  top?: number;
+  top?: number | undefined;
 }
 
 export type UsageReport = Omit<wire.Usage, 'cursor'>;
 
 export interface QuotaQuery extends Omit<wire.Quota, 'limit'> {
   /** The default is the limit of the last call that the quota admitted. */
-  limit?: Amount;
+  limit?: Amount | undefined;
 }

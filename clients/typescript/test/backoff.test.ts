@@ -11,7 +11,7 @@ test('retries rotate through the addresses and back off until the deadline', asy
   t.mock.method(Math, 'random', () => 0);
   const attempts: string[] = [];
   const quipu = new Client({
-    addresses: ['http://a', 'http://b'],
+    servers: ['http://a', 'http://b'],
     timeoutMs: 100,
     attemptTimeoutMs: 20,
     async fetch(url, init) {

@@ -21,8 +21,7 @@ before(async () => {
 });
 after(() => node.stop());
 
-const connect = (fetch?: Fetch) =>
-  new Client({ addresses: node.url, tenant: newId(), attemptTimeoutMs: 30_000, fetch });
+const connect = (fetch?: Fetch) => new Client({ servers: node.url, tenant: newId(), attemptTimeoutMs: 30_000, fetch });
 
 test('an ID is a UUIDv7 of the current time', (t) => {
   t.mock.method(Date, 'now', () => 0x0123_4567_89ab);
@@ -82,9 +81,41 @@ test('arguments that would be changed or ignored are refused before sending', as
   await Promise.all(calls.map((call) => assert.rejects(call, { name: 'NotAppliedError', code: 'invalid' })));
   assert.equal(spy.mock.callCount(), 0);
   assert.throws(() => quipu.withTenant(undefined as never), NotAppliedError);
-  for (const addresses of [[], 'localhost:8080', 'http://user:secret@host']) {
-    assert.throws(() => new Client({ addresses }), NotAppliedError);
+  for (const servers of [[], 'ftp://host:21', 'user:secret@host:80', 'http://user:secret@host']) {
+    assert.throws(() => new Client({ servers }), NotAppliedError);
   }
+});
+
+test('illegal names, items and IDs never reach a shared request', async (t) => {
+  const spy = t.mock.fn(fetch);
+  const quipu = connect(spy);
+  for (const text of ['', '\n', '\x85', 'é'.repeat(257), null, undefined] as never[]) {
+    await failure(NotAppliedError, quipu.add(text, 1));
+    await failure(NotAppliedError, quipu.addItems('s', ['a', text]));
+    await failure(NotAppliedError, quipu.sendEvents([{ name: text }]));
+    await failure(NotAppliedError, quipu.consume([{ name: text, step: 'day', limit: 1 }], 1));
+    await failure(NotAppliedError, quipu.settle(text, 1));
+  }
+  for (const id of ['a b', 'é', 'x'.repeat(129)]) await failure(NotAppliedError, quipu.add('n', 1, { id }));
+  assert.equal(spy.mock.callCount(), 0);
+  assert.equal(await quipu.add('é'.repeat(256), 1), '1');
+});
+
+test('an event counts 1 only if its item is omitted', async () => {
+  const quipu = connect();
+  for (const item of [undefined, null, ''] as never[]) {
+    await failure(NotAppliedError, quipu.sendEvents([{ name: 'n', item }]));
+  }
+  await quipu.sendEvents([{ name: 'n' }]);
+  assert.equal(await quipu.get('n'), '1');
+});
+
+test('a time limit must be a number', () => {
+  assert.throws(() => new Client({ timeoutMs: '5000' as never }), /timeoutMs must be a number/);
+});
+
+test('a server can be host:port', async () => {
+  assert.equal(await new Client({ servers: new URL(node.url).host }).get('n'), '0');
 });
 
 test('odd names work, or get an error if fetch would change the path', async () => {
@@ -137,7 +168,7 @@ test('listings and reports fetch all pages', async () => {
   assert.equal((await collect(quipu.sets()))[0]?.count, '5');
   const { rows } = await quipu.usage('n', { by: ['subject'], labels: { value: ['v0', 'v1', 'v4'] } });
   assert.equal(rows.map((row) => row.subject).join(), '0,1,4');
-  assert.equal((await quipu.usage('n', { by: ['subject'], top: 3 })).rows.length, 3);
+  assert.equal((await quipu.usage('n', { by: 'subject', top: 3 })).rows.length, 3);
 });
 
 test('a reservation holds its amount until it is settled', async () => {
@@ -160,7 +191,7 @@ test('tokens and a private CA', async (t) => {
   const token = created.stdout.trim();
   const secured = await startNode(authFile, '--tls-cert', cert, '--tls-key', key);
   t.after(secured.stop);
-  const options = { addresses: secured.url.replace('http', 'https'), token, attemptTimeoutMs: 30_000 };
+  const options = { servers: secured.url.replace('http', 'https'), token, attemptTimeoutMs: 30_000 };
 
   const spy = t.mock.fn(fetch);
   const untrusted = await failure(NotAppliedError, new Client({ ...options, fetch: spy }).add('n', 1));

@@ -25,7 +25,7 @@ after(() => node.stop());
 function connect(...faults: Fetch[]) {
   const requests: Parameters<Fetch>[1][] = [];
   const quipu = new Client({
-    addresses: node.url,
+    servers: node.url,
     tenant: newId(),
     attemptTimeoutMs: 30_000,
     fetch(url, init) {
@@ -97,7 +97,7 @@ for (const [name, fault] of Object.entries({ ...ambiguous, "a proxy's retry": re
 
 test('a refusal is certain after overload, after a failure to connect, and for a read', async () => {
   await failure(QuotaExceededError, connect(busy).quipu.consume([quota], 1001));
-  const quipu = new Client({ addresses: [CLOSED, node.url], attemptTimeoutMs: 30_000 });
+  const quipu = new Client({ servers: [CLOSED, node.url], attemptTimeoutMs: 30_000 });
   await failure(QuotaExceededError, quipu.consume([quota], 1001));
   await failure(QuotaExceededError, connect(retriedByProxy).quipu.checkQuota({ ...quota, amount: 1001 }));
 });
@@ -127,6 +127,22 @@ test('a change of items that is unknown can be repeated with its ID', async () =
   assert.equal(await quipu.addItems('s', ['a', 'b'], { id }), 2);
 });
 
+test('a call with one element throws the error of that element', async () => {
+  const event = { id: 'e', name: 'n', time: new Date(1e12) };
+  await assert.rejects(connect().quipu.sendEvents([event]), { name: 'EventRejectedError', code: 'too-old' });
+  assert.equal((await failure(UnknownOutcomeError, connect(retriedByProxy).quipu.sendEvents([event]))).id, 'e');
+  await failure(NotAppliedError, connect().quipu.batch([{ op: 'add', name: 'n', upper: 0 }]));
+});
+
+test('items get the same IDs as in the other libraries', async () => {
+  const { quipu, requests } = connect();
+  await quipu.addItems('s', ['😀', '\uffff', '😀'], { id: 'abc' }); // UTF-16 has the opposite order
+  const [first, second] = JSON.parse(requests[0]?.body ?? '');
+  assert.deepEqual([first.item, first.key], ['\uffff', 'abc']);
+  assert.deepEqual([second.item, second.key], ['😀', 'ba7816bf8f01cfea414140de5dae2223/1']);
+  assert.equal(await quipu.addItems('s', ['a', 'b'], { id: 'x'.repeat(128) }), 2);
+});
+
 test('a closed connection is unknown, and a redirect is not followed', async (t) => {
   let requests = 0;
   const server = createServer((request, response) => {
@@ -136,7 +152,7 @@ test('a closed connection is unknown, and a redirect is not followed', async (t)
   });
   await once(server.listen(0, '127.0.0.1'), 'listening');
   t.after(() => server.close());
-  const quipu = new Client({ addresses: `http://127.0.0.1:${(server.address() as AddressInfo).port}` });
+  const quipu = new Client({ servers: `http://127.0.0.1:${(server.address() as AddressInfo).port}` });
   const error = await failure(UnknownOutcomeError, quipu.add('n', 1));
   assert.match(String(error.cause), /status 307/);
 });
@@ -197,7 +213,11 @@ test('a malformed call does not affect the others in its request', async () => {
   for (const shared of [fetch, retriedByProxy]) {
     const { quipu, sizes } = connect(fetch, fetch, shared);
     const outcome = shared === fetch ? 'not_applied' : 'unknown';
-    await Promise.all([occupy(quipu), assert.rejects(quipu.add('\n', 1), { outcome }), quipu.add('n', 1)]);
+    await Promise.all([
+      occupy(quipu),
+      assert.rejects(quipu.add('n', 1, { overflow: 'wrap' as never }), { outcome }),
+      quipu.add('n', 1),
+    ]);
     assert.deepEqual(sizes(), [1, 1, 2, 1, 1]);
     assert.equal(await quipu.get('n'), '1');
   }
@@ -241,7 +261,7 @@ test('calls put one listener on a signal, and remove it', async () => {
 test('a process stays alive during a backoff, and has no timer after the call', async () => {
   const program = `
     const faults = [async () => new Response('', { status: 429 })];
-    const options = { addresses: '${node.url}', fetch: (...args) => (faults.pop() ?? fetch)(...args) };
+    const options = { servers: '${node.url}', fetch: (...args) => (faults.pop() ?? fetch)(...args) };
     const quipu = new (require('quipu-client').Client)(options);
     quipu.add('exit', 1).then((value) => console.log(value, process.getActiveResourcesInfo().includes('Timeout')));`;
   assert.deepEqual(await run(process.execPath, ['-e', program], { env: {} }), { stdout: '1 false\n', stderr: '' });

@@ -62,7 +62,7 @@ const addTwo: Record<string, (redis: Redis) => Promise<unknown>> = {
     redis.defineCommand('addTwo', { numberOfKeys: 1, lua: `${SCRIPT} -- ${newId()}` });
     return (redis as Redis & { addTwo(key: string): Promise<number> }).addTwo('n');
   },
-  pipeline: async (redis) => (await redis.pipeline().incr('n').get('n').incr('n').exec())?.[2]?.[1],
+  pipeline: async (redis) => (await redis.pipeline().incr('n').get('other').incr('n').exec())?.[2]?.[1],
   transaction: async (redis) => (await redis.multi().incr('n').incr('n').get('n').exec())?.[1]?.[1],
   duplicate: (redis) => {
     const duplicate = redis.duplicate({ enableAutoPipelining: true });
@@ -143,11 +143,70 @@ test('commands whose state a reconnection would lose are refused', async (t) => 
   assert.equal(await redis.get('n'), null);
 });
 
-test('a transaction must not read before it writes', async (t) => {
-  const { redis } = await connect(t, []);
-  await redis.set('n', 5);
-  await assert.rejects(redis.multi().get('n').del('n').exec(), /after its writes/);
-  assert.equal(await redis.get('n'), '5');
+/** Runs commands such as 'GET k, DEL k' after an increment of n, which triggers the proxy's faults. */
+function runAll(redis: Redis, kind: 'multi' | 'pipeline', commands: string) {
+  const calls = `INCR n, ${commands}`.split(', ').map((command) => ['call', ...command.split(' ')]);
+  return redis[kind](calls).exec();
+}
+
+for (const commands of [
+  'GET k, DEL k',
+  'MGET a k, MSET b 1 k 1',
+  'GETEX k, INCR k',
+  'SET k 0 xx, INCRBY k 5',
+  'SET k 0 NX GET, INCR k',
+  'SETNX k 1, GETDEL k',
+  'SETNX k 1, EXPIRE k 0',
+  'HSETNX k f 1, HDEL k f',
+  'INCREX k UBOUND 0, DECR k',
+  'GET k, QUIPU.ONCE id DEL k',
+  'QUIPU.ONCE id REPLAYED SET k 0 XX, INCR k',
+  'GET k, EVAL return 1 k',
+  'RENAMENX n k, DEL k',
+  'EVAL return 1 k, DEL k',
+  'GET k, FLUSHDB',
+  'DBSIZE, INCR k',
+]) {
+  test(`refused as a whole: ${commands}`, async (t) => {
+    const { redis, sent } = await connect(t, [], { keyPrefix: '', enableAutoPipelining: true });
+    await assert.rejects(runAll(redis, 'multi', commands), /must not precede/);
+    const results = await runAll(redis, 'pipeline', commands);
+    assert.ok(results?.every(([error]) => /must not precede/.test(String(error))));
+    assert.doesNotMatch(sent.join(), /QUIPU.ONCE/);
+  });
+}
+
+for (const commands of [
+  'GET old, INCR k, TTL k',
+  'SET k 0 EX 600 NX, INCRBY k 2, GET k',
+  'SET old 0 NX, INCR old, EXPIRE old 600',
+  'EXPIRE k 600 NX, INCR k, TTL k',
+  'GETDEL k, INCR k',
+]) {
+  test(`unchanged by a lost reply: ${commands}`, async (t) => {
+    for (const kind of ['multi', 'pipeline'] as const) {
+      const observe = async (faults: Fault[]) => {
+        const { redis } = await connect(t, faults);
+        await redis.set('old', 5);
+        return [await runAll(redis, kind, commands), await redis.mget('n', 'k', 'old'), faults.length];
+      };
+      assert.deepEqual(await observe([loseReply]), await observe([]));
+    }
+  });
+}
+
+test('the commands of an automatic pipeline are independent', async (t) => {
+  const { redis } = await connect(t, [], { enableAutoPipelining: true });
+  assert.deepEqual(await Promise.all([redis.get('n'), redis.incr('n')]), [null, 1]);
+});
+
+test('a silent connection is replaced', async (t) => {
+  const { redis } = await connect(t, [() => t.mock.timers.tick(7000)]);
+  redis.on('error', () => t.mock.timers.reset());
+  await redis.ping();
+  t.mock.timers.enable({ apis: ['setTimeout'] });
+  assert.equal(redis.options.socketTimeout, 7000);
+  assert.equal(await redis.incr('n'), 1);
 });
 
 test('every write command of the server gets an ID', async (t) => {

@@ -41,10 +41,10 @@ test("the README's commands install the package from a clone, and its examples w
   }
   const program = readmeBlocks('ts')
     .join('')
-    .replaceAll('http://127.0.0.1:8080', node.url)
+    .replaceAll('127.0.0.1:8080', new URL(node.url).host)
     .replaceAll(':6380', `:${node.redisPort}`);
   writeFileSync(join(cwd, 'readme.mts'), program);
-  const flags = '--strict --module node16 --lib es2022 --skipLibCheck readme.mts';
+  const flags = '--strict --exactOptionalPropertyTypes --module node16 --lib es2022 --skipLibCheck readme.mts';
   await run(join(PACKAGE, 'node_modules/.bin/tsc'), flags.split(' '), { cwd });
   const { stdout } = await run(process.execPath, ['readme.mjs'], { cwd, env });
   const comments = [...program.matchAll(/console\.log.*; \/\/ (.*)/g)].map((match) => match[1]);

@@ -9,7 +9,7 @@ function connect(config) {
   const key = JSON.stringify(config);
   if (!clients.has(key)) {
     const { servers, token, timeoutMs } = config;
-    clients.set(key, new quipu.Client({ addresses: servers.split(','), token, timeoutMs: timeoutMs || undefined }));
+    clients.set(key, new quipu.Client({ servers: servers.split(','), token, timeoutMs: timeoutMs || undefined }));
   }
   return clients.get(key);
 }
