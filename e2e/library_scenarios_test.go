@@ -311,9 +311,11 @@ func (s *libraryScenarios) rejections(c caller) {
 
 // badCall checks that a malformed call does not affect concurrent calls, even in the same request.
 func (s *libraryScenarios) badCall(c caller) {
-	tooLong := strings.Repeat("x", 513)
+	// A library may refuse one of these itself, but leaves the other to the server.
+	tooLong, tooLarge := strings.Repeat("x", 513), strings.Repeat("9", 19)
 	isMixed := func(e *exchange) bool {
-		return bytes.Contains(e.body, []byte(tooLong)) && bytes.Contains(e.body, []byte(`"hits"`))
+		isBad := bytes.Contains(e.body, []byte(tooLong)) || bytes.Contains(e.body, []byte(tooLarge))
+		return isBad && bytes.Contains(e.body, []byte(`"hits"`))
 	}
 	c.sideBySide([]string{"add", "events", "consume"}, func(c caller, method string) {
 		c, proxy := c.behindProxy()
@@ -323,6 +325,7 @@ func (s *libraryScenarios) badCall(c caller) {
 			for i := range 2 * concurrentCalls {
 				if i == concurrentCalls {
 					calls.Go(func() { c.expect(c.newWrite(method, tooLong, "1"), "not applied: invalid") })
+					calls.Go(func() { c.expect(c.newWrite(method, "large", tooLarge), "not applied: invalid") })
 				}
 				calls.Go(func() { c.expect(c.newWrite(method, "hits", "1"), "applied") })
 				total++
