@@ -26,7 +26,6 @@ require node nodejs
 require npm npm
 require javac default-jdk-headless
 [ -e /usr/share/java/gson.jar ] || install_packages libgoogle-gson-java
-require openssl openssl
 require chromium chromium    # shows the dashboard; go.mod pins its driver, chromedp
 require tclsh tcl            # runs the Redis test suite
 require dpkg-source dpkg-dev # unpacks the Redis source
