@@ -828,7 +828,7 @@ tests:
     input_series:
       - series: 'quipu_otlp_rejected_points_total{job="quipu",instance="a",reason="too_old"}'
         values: 0x25 1x15
-      - series: 'quipu_otlp_warnings_total{job="quipu",instance="a",reason="falling"}'
+      - series: 'quipu_otlp_warnings_total{job="quipu",instance="a",reason="overflow"}'
         values: 0+1x40
     alert_rule_test:
       - alertname: QuipuOTLPPointsLost
@@ -838,9 +838,9 @@ tests:
             exp_annotations:
               summary: "a could not count OTLP points exactly: too_old."
               runbook_url: https://github.com/quipudb/quipu/blob/main/docs/guides/recovery.md#metrics-are-missing
-          - exp_labels: {job: quipu, severity: warning, instance: a, reason: falling}
+          - exp_labels: {job: quipu, severity: warning, instance: a, reason: overflow}
             exp_annotations:
-              summary: "a could not count OTLP points exactly: falling."
+              summary: "a could not count OTLP points exactly: overflow."
               runbook_url: https://github.com/quipudb/quipu/blob/main/docs/guides/recovery.md#metrics-are-missing
   - name: QuipuOTLPPointsLost is quiet
     interval: 1m

@@ -82,6 +82,8 @@ const (
 	RequestIDRetention = 24 * time.Hour
 	// MaxClockSkew is how far a request ID's timestamp may be ahead of log time.
 	MaxClockSkew = 2 * time.Hour
+	// MinuteRetention is how long the history of a minute is kept. Only request metrics have one.
+	MinuteRetention = 2 * time.Hour
 	// HourlyRetention is how long the usage history of an hour is kept after the end of the month of its last write.
 	HourlyRetention = 90 * 24 * time.Hour
 	// DailyRetention is like HourlyRetention for a day or a month.
@@ -108,6 +110,8 @@ const (
 	OTLPRetention = 2 * time.Hour
 	// OTLPSeries is the number of names in a tenant from which new OTLP series go to overflow series.
 	OTLPSeries = 100_000
+	// OTLPServiceOverflow limits a tenant's overflow series that keep their service and status.
+	OTLPServiceOverflow = 20_000
 	// OTLPStreams is the maximum number of cumulative OTLP streams in a tenant.
 	OTLPStreams = 1_000_000
 	// OTLPBuckets is the maximum number of buckets in a histogram. Such a histogram fits in ShardBatchBytes.

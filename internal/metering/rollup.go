@@ -38,7 +38,8 @@ type Rollup struct {
 }
 
 // RollupSteps returns the steps for which rollups are stored, from shortest to longest. A counter's month is stored only
-// per subject, where it spares a ranking of all subjects from reading each day.
+// per subject, where it spares a ranking of all subjects from reading each day. Minutes are not among
+// these steps, because few series have them; see MinuteSeries.
 func RollupSteps(kind store.NameKind, perSubject bool) []Step {
 	switch {
 	case kind == store.KindItems:
@@ -51,9 +52,10 @@ func RollupSteps(kind store.NameKind, perSubject bool) []Step {
 
 var rollupSteps = []Step{Hour, Day, Month}
 
-// Parent returns the step by which the rollups of s are grouped: a day for hours, and otherwise a month.
+// Parent returns the step by which the rollups of s are grouped: a day for minutes and hours,
+// and otherwise a month.
 func (s Step) Parent() Step {
-	if s == Hour {
+	if s <= Hour {
 		return Day
 	}
 	return Month
@@ -62,7 +64,7 @@ func (s Step) Parent() Step {
 const (
 	rollupTimeLayout = "20060102150405"
 	// Letters by store.NameKind and by Step.
-	kindLetters, stepLetters = "-cs", "--hd-m"
+	kindLetters, stepLetters = "-cs", "-ihd-m"
 )
 
 // A space ends the subject in a name. It is the smallest character that a name can have, so names sort like their subjects.

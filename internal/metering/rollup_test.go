@@ -49,7 +49,7 @@ func FuzzParseRollup(f *testing.F) {
 		f.Add(SubjectRollupPrefix + rest)
 	}
 	f.Fuzz(func(t *testing.T, name string) {
-		if b, ok := ParseRollup(name); ok && (!isRollup(b.Name(), b) || b.Step < Hour || b.Kind == store.KindNone) {
+		if b, ok := ParseRollup(name); ok && (!isRollup(b.Name(), b) || b.Step < Minute || b.Kind == store.KindNone) {
 			t.Errorf("%q is parsed as %+v", name, b)
 		}
 	})

@@ -33,6 +33,16 @@ type period struct {
 	formatted  string // start, as it appears in names
 }
 
+// moveTo makes p the period that contains at, and reports whether p has changed.
+func (p *period) moveTo(at time.Time, step Step, loc *time.Location) bool {
+	if !at.Before(p.start) && at.Before(p.end) {
+		return false
+	}
+	p.start, p.end = step.Period(at, loc)
+	p.formatted = formatStart(p.start)
+	return true
+}
+
 // NewTally returns an empty tally. The operations must be committed with the calendar's watch.
 func NewTally(c *Calendar, cfg *Config) *Tally {
 	return &Tally{calendar: c, cfg: cfg, index: make(map[string]int), items: make(map[[2]string]bool), sets: make(map[string]struct{})}
@@ -66,10 +76,32 @@ func (t *Tally) AddItem(name, item string) {
 // delta to that subject's rollups. It does not change the series' total. at must not be in a closed period.
 func (t *Tally) AddHistory(series, subject string, at time.Time, delta quipu.Decimal) {
 	t.eachRollup(series, subject, store.KindCounter, at, func(name []byte, expiry *store.Options) {
-		if i, ok := t.index[string(name)]; !ok || !t.merge(i, delta) {
-			t.appendAdd(string(name), delta, expiry)
-		}
+		t.addToRollup(name, delta, expiry)
 	})
+	if reduced := MinuteSeries(series); reduced != "" {
+		t.addToMinute(reduced, at, delta)
+	}
+}
+
+// addToMinute adds delta to a minute rollup of a result of MinuteSeries. It must follow moveTo(at).
+func (t *Tally) addToMinute(series string, at time.Time, delta quipu.Decimal) {
+	minute := &t.periods[Minute]
+	if minute.moveTo(at, Minute, t.calendar.Location) {
+		t.options[Minute] = keepUntil(minute.end.Add(limit.MinuteRetention))
+	}
+	if t.options[Minute].Expiry.Ms <= t.calendar.Now.UnixMilli() {
+		return
+	}
+	metric, _, _ := strings.Cut(series, "{")
+	b := Rollup{Metric: metric, Kind: store.KindCounter, Step: Minute, Labels: series[len(metric):]}
+	t.name = b.appendName(t.name[:0], t.periods[Minute.Parent()].formatted, minute.formatted)
+	t.addToRollup(t.name, delta, t.options[Minute])
+}
+
+func (t *Tally) addToRollup(name []byte, delta quipu.Decimal, expiry *store.Options) {
+	if i, ok := t.index[string(name)]; !ok || !t.merge(i, delta) {
+		t.appendAdd(string(name), delta, expiry)
+	}
 }
 
 // AddItemHistory is like AddHistory for an item set.
@@ -105,12 +137,9 @@ func (t *Tally) eachRollup(series, subject string, kind store.NameKind, at time.
 // moveTo sets t.periods and t.options for an update at the given time.
 func (t *Tally) moveTo(at time.Time) {
 	for _, step := range rollupSteps {
-		p := &t.periods[step]
-		if !at.Before(p.start) && at.Before(p.end) {
+		if !t.periods[step].moveTo(at, step, t.calendar.Location) {
 			return // the longer periods are unchanged too
 		}
-		p.start, p.end = step.Period(at, t.calendar.Location)
-		p.formatted = formatStart(p.start)
 	}
 	t.startMonth(&t.periods[Month])
 }
@@ -124,11 +153,16 @@ func (t *Tally) startMonth(month *period) {
 	var expiries [Month + 1]time.Time
 	for _, step := range rollupSteps {
 		expiries[step] = retainFrom.Add(t.cfg.Retention(step))
-		// The margin keeps a rollup until every report that found it unexpired has ended, even on a node with a slow clock.
-		ms := expiries[step].Add(limit.MaxClockSkew).UnixMilli()
-		t.options[step] = &store.Options{Expiry: store.Expiry{Mode: store.ExpirySet, Absolute: true, Ms: ms}}
+		t.options[step] = keepUntil(expiries[step])
 	}
 	t.AddItem(monthsName, fmt.Sprintf(monthFormat, month.start.Unix(), expiries[Hour].Unix(), expiries[Day].Unix()))
+}
+
+// keepUntil returns the options of a rollup that reports may read until the given time. A margin
+// keeps it until every report that found it unexpired has ended, even on a node with a slow clock.
+func keepUntil(t time.Time) *store.Options {
+	ms := t.Add(limit.MaxClockSkew).UnixMilli()
+	return &store.Options{Expiry: store.Expiry{Mode: store.ExpirySet, Absolute: true, Ms: ms}}
 }
 
 func (t *Tally) appendAdd(name string, delta quipu.Decimal, options *store.Options) {

@@ -112,7 +112,6 @@ func (n *Node) collectOTLP(emit emitFunc) {
 		emit("quipu_otlp_warnings_total", "OTLP data points that may have been miscounted.", counter, float64(points),
 			"reason", otlp.Warning(i).String())
 	}
-	emit("quipu_otlp_overflow_points_total", "OTLP data points that went to an overflow series.", counter, float64(s.Overflowed))
 }
 
 // collectMemory reports the memory limit and the use of the budget for connections.

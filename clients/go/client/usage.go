@@ -20,7 +20,7 @@ type UsageQuery struct {
 	// be whole hours, or whole days for a set. An empty value selects the limit of the retained history.
 	From, To string
 	// Step is "hour", "day", "week", "month", "year" or "total". The default is "day", or "total" if Top is set. Sets have
-	// no hours.
+	// no hours. The request metrics of the Services page also have "minute", for the last two hours.
 	Step string
 	// Subject, if not nil, selects the events of one subject.
 	Subject *string

@@ -47,7 +47,7 @@ type Usage struct {
 	Tenant   string     `json:"tenant"`
 	Name     string     `json:"name"`
 	Kind     string     `json:"kind" enum:"counter,set"`
-	Step     string     `json:"step" enum:"hour,day,week,month,year,total"`
+	Step     string     `json:"step" enum:"minute,hour,day,week,month,year,total"`
 	TimeZone string     `json:"timeZone"`
 	From     time.Time  `json:"from" doc:"Start of the range."`
 	To       time.Time  `json:"to" doc:"Exclusive end of the range."`

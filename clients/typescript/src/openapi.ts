@@ -393,7 +393,7 @@ export interface components {
             /** @description Sorted by subject, period and labels, unless top is set. Periods without events are omitted. */
             rows: components["schemas"]["UsageRow"][];
             /** @enum {string} */
-            step: "hour" | "day" | "week" | "month" | "year" | "total";
+            step: "minute" | "hour" | "day" | "week" | "month" | "year" | "total";
             tenant: string;
             timeZone: string;
             /**

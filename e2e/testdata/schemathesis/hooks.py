@@ -26,6 +26,7 @@ INEXPRESSIBLE = [
     r"subject must be 1 to 200 bytes",  # maxLength counts characters, but the limit is in bytes
     r'label cannot select a subject|labels must not have the name "subject"',  # a pattern cannot exclude one word
     r"step must be day or longer for a set|kind is required, because",  # depend on the stored history
+    r"minutes are kept only",  # relates the step to the name, the labels and the clock
     r"id must be 1 to 512 bytes|labels make the series name \d+ bytes long",  # limits in bytes, of several fields
     r"receipt is malformed|cursor (is not the cursor of a|belongs to another) report",  # opaque; only a server can produce a valid one
     r"body is not an OTLP metrics request|X-Scope-OrgID is not valid",  # the OTLP specification defines the body

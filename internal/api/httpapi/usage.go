@@ -71,8 +71,9 @@ var usageQuery = []queryParameter{
 	{name: "from", schema: timeBound, description: "Start of the range: a date, or an RFC 3339 time of a whole hour (for sets, day)."},
 	{name: "to", schema: timeBound, description: "Exclusive end of the range. An omitted bound is that of the retained history."},
 	{
-		name: "step", schema: stringOf("hour", "day", "week", "month", "year", "total"),
-		description: "Length of a period (default day, or total with top). Sets have no hours.",
+		name: "step", schema: stringOf("minute", "hour", "day", "week", "month", "year", "total"),
+		description: "Length of a period (default day, or total with top). Sets have no hours. " +
+			"Minutes are kept for two hours, only for request metrics, by service and status.",
 	},
 	{name: "subject", schema: asSubject(stringOf()), description: "Count only the events of this subject."},
 	{

@@ -13,6 +13,7 @@ import (
 	"go.opentelemetry.io/collector/pdata/pcommon"
 
 	"github.com/quipudb/quipu/clients/go/quipu"
+	"github.com/quipudb/quipu/internal/metering"
 )
 
 type attribute struct {
@@ -147,16 +148,28 @@ func labelValue(v pcommon.Value) string {
 	}, s)
 }
 
+// maxLabelBytes limits the keys and values that are translated to the labels of one series. It is
+// more than a name, because labels can still be replaced, or omitted as empty.
+const maxLabelBytes = 4 * quipu.MaxNameBytes
+
+// labelName is the function labelName with a cache, and with a bound on its work.
+func (c *converter) labelName(key string) string {
+	if len(key) > maxLabelBytes {
+		return tooLongText
+	}
+	return c.labelNames.get(key, labelName)
+}
+
 // appendLabels translates attributes to labels that are sorted by name. As in Prometheus, the values of attributes
 // with the same label name are joined with ";" in the order of their keys. dst must be empty.
 func (c *converter) appendLabels(dst []quipu.Label, sorted []attribute) []quipu.Label {
-	space := 4 * quipu.MaxNameBytes // more than a name, because labels can still be replaced, or omitted as empty
+	space := maxLabelBytes
 	for _, a := range sorted {
 		value := labelValue(a.value)
 		if space -= 1 + len(a.key) + len(value); space < 0 {
 			return append(dst[:0], quipu.Label{Name: tooLongText, Value: tooLongText})
 		}
-		dst = append(dst, quipu.Label{Name: c.labelNames.get(a.key, labelName), Value: value})
+		dst = append(dst, quipu.Label{Name: c.labelName(a.key), Value: value})
 	}
 	slices.SortStableFunc(dst, func(a, b quipu.Label) int { return strings.Compare(a.Name, b.Name) })
 	merged := dst[:0]
@@ -187,8 +200,6 @@ func setLabel(sorted []quipu.Label, l quipu.Label, replace bool) []quipu.Label {
 	return sorted
 }
 
-const jobLabel = "job"
-
 // resourceLabels returns the labels that a resource adds to its series: the job, and the attributes in c.keep.
 func (c *converter) resourceLabels(sorted []attribute) []quipu.Label {
 	var kept []attribute
@@ -214,5 +225,5 @@ func (c *converter) resourceLabels(sorted []attribute) []quipu.Label {
 	if namespace != "" {
 		service = namespace + "/" + service
 	}
-	return setLabel(labels, quipu.Label{Name: jobLabel, Value: service}, true)
+	return setLabel(labels, quipu.Label{Name: metering.JobLabel, Value: service}, true)
 }

@@ -28,7 +28,7 @@ func maxStateOpBytes(tenant string) int {
 
 // maxEncodedBytes bounds the encoded size that the last of points adds to an atomic group.
 func maxEncodedBytes(tenant string, points []point) int {
-	const longerName = 48 // the extra length of an overflow series' name, and of a rollup's name
+	const longerName = 36 // the extra length of an overflow series' name, or of a rollup's name
 	p, previous := &points[len(points)-1], &point{metric: &metric{}}
 	if len(points) > 1 {
 		previous = &points[len(points)-2]
@@ -38,7 +38,7 @@ func maxEncodedBytes(tenant string, points []point) int {
 		opBytes := withOptions + len(tenant) + len(p.outputs[i].name) + longerName
 		size += opBytes
 		if hasHistory(i) {
-			size += rollupsPerSeries * opBytes
+			size += p.metric.hiddenOpsPerSeries() * (opBytes + longerName)
 		}
 	}
 	if p.hasBuckets() { // see useUnion
@@ -84,6 +84,8 @@ type attempt struct {
 	unions                       map[string]*union  // by metric name
 	counted                      map[string]bool    // for delta points, by point.id
 	seriesTable
+	capacity      capacity
+	allowanceFull bool // a point did not get an overflow series of its service
 
 	newStreams  int64
 	firstPoints []*point // those that start a stream after the horizon, and count in full
@@ -169,6 +171,9 @@ func (b *batch) try(ctx context.Context) (err error) {
 			return errRetry // the point may be a duplicate, which is not a rejection
 		}
 	}
+	if b.allowanceFull && b.reclaims.Allow(b.cfg.Now(), b.tenant, "") {
+		return b.reclaimAllowance(ctx)
+	}
 	if ops := b.unionOps(); ops != nil {
 		return b.prepare(ctx, ops)
 	}
@@ -214,9 +219,11 @@ func (b *batch) read(ctx context.Context) error {
 	byID := make(map[string]*stream, len(b.points))
 	for i := range b.points {
 		p := &b.points[i]
-		p.outputs, p.overflowed = p.samples, false
-		p.warnings[BoundLimit], p.warnings[UnverifiedStart] = false, false // an earlier attempt may have set them
-		b.resolve(p, false)
+		p.outputs = p.samples
+		for _, w := range []Warning{BoundLimit, UnverifiedStart, Overflow} {
+			p.warnings[w] = false // an earlier attempt may have set it
+		}
+		b.resolve(p, p.preferred)
 		if name := p.metric.name; p.hasBuckets() && b.unions[name] == nil {
 			u := &union{name: unionPrefix + strconv.FormatUint(xxhash.Sum64String(name), 16)}
 			b.unions[name] = u

@@ -92,6 +92,7 @@ func benchmarkMetrics(kind string, points int, start time.Time, request int) pme
 			delta: kind == "delta", start: start, time: start.Add(time.Duration(request+1) * time.Millisecond), value: float64(request + 1),
 		}
 		if kind == "histogram" {
+			p.name, p.unit = "http.server.request.duration", "s"
 			p.bounds, p.buckets = []float64{.005, .01, .025, .05, .1, .25, .5, 1, 2.5}, make([]uint64, 10)
 			p.value, p.buckets[3] = p.value*0.037, uint64(request+1)
 		}

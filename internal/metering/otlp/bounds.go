@@ -83,7 +83,7 @@ func (b *batch) fillBuckets(ctx context.Context) error {
 		}
 		if &p.outputs[0] != &p.samples[0] {
 			filled += len(p.outputs)
-			b.resolve(p, false)
+			b.resolve(p, p.preferred)
 		}
 	}
 	if filled == 0 {

@@ -17,6 +17,7 @@ import (
 
 	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/limit"
+	"github.com/quipudb/quipu/internal/metering"
 )
 
 // metric holds the properties that the points of one OTLP metric share.
@@ -25,8 +26,10 @@ type metric struct {
 	isSum, isDelta bool
 	identity       identity
 	resource       *resource
-	collected      bool // a Collector, and not an SDK, has chosen the start times
-	polled         bool // see isPollingScope
+	collected      bool                 // a Collector, and not an SDK, has chosen the start times
+	polled         bool                 // see isPollingScope
+	convention     *metering.Convention // nil unless it is a request metric
+	inOtherScope   bool                 // the resource has the same request metric in an earlier scope
 }
 
 func (m *metric) straightFromSDK() bool { return m.resource.fromSDK && !m.collected }
@@ -42,18 +45,19 @@ type point struct {
 	bounds uint64
 	// samples has one element for a sum. For a histogram, it has the count, the sum, and the cumulative buckets.
 	samples []sample
-	// tooLong is true if the samples have the names of overflow series, because their own names are too long.
-	tooLong bool
+	// preferred is the first destination to try. The samples have the names of its series.
+	preferred destination
+	// serviceLabels ends the names at the destination serviceOverflow. It is empty if there are none.
+	serviceLabels string
 	// parts is the number of data points that have been added up.
 	parts int
 	flags streamFlags
 
 	// The results of the latest attempt to commit the point.
-	stream     *stream  // nil for a delta point
-	outputs    []sample // the samples, with the buckets of the metric's union
-	outcome    Outcome
-	warnings   [warningCount]bool
-	overflowed bool
+	stream   *stream  // nil for a delta point
+	outputs  []sample // the samples, with the buckets of the metric's union
+	outcome  Outcome
+	warnings [warningCount]bool
 }
 
 func (p *point) hasBuckets() bool { return len(p.samples) > firstBucketSample }
@@ -68,7 +72,15 @@ func hasHistory(i int) bool { return i < firstBucketSample }
 // rollupsPerSeries is the number of rollups that an increment changes: an hour and a day.
 const rollupsPerSeries = 2
 
-// maxRollups returns the number of rollups that p can change.
+// hiddenOpsPerSeries bounds the operations on hidden names that an increment of a series causes.
+func (m *metric) hiddenOpsPerSeries() int {
+	if m.convention != nil {
+		return rollupsPerSeries + 2 // a minute, and an item of serviceOverflowName
+	}
+	return rollupsPerSeries
+}
+
+// maxRollups returns the number of hours and days that p can change.
 func (p *point) maxRollups() int { return rollupsPerSeries * min(len(p.samples), firstBucketSample) }
 
 // sample is the part of a point that belongs to one series.
@@ -90,21 +102,16 @@ func bucket(bound float64, le string) sample { return sample{suffix: "_bucket", 
 // maxMetricBytes leaves space in a name for the suffix and the labels of an overflow series.
 const maxMetricBytes = 400
 
-var overflowLabel = quipu.Label{Name: "otel_metric_overflow", Value: "true"}
-
-// appendOverflowName appends the name of the series that replaces the series of s if the tenant has too many.
-func (m *metric) appendOverflowName(dst []byte, s *sample) []byte {
-	return quipu.AppendLabels(append(append(dst, m.name...), s.suffix...), []quipu.Label{{Name: "le", Value: s.le}, overflowLabel})
-}
-
 // converter translates a request into points. It reports the points that it cannot translate.
 type converter struct {
 	keep   []string // resource attributes
 	report *Report
+	scopes map[resourceMetric]string // the identity of the first scope of each request metric
 
 	// Buffers that are reused for each point.
 	identity   identity
 	attributes []attribute
+	selected   []attribute
 	labels     []quipu.Label
 	name       []byte
 
@@ -298,7 +305,28 @@ func (c *converter) completeMetric(m *metric, data pmetric.Metric, scope identit
 		return false
 	}
 	m.identity = scope.text(data.Name()).text(data.Unit()).text(kind).number(uint64(temporality)).digest()
+	if !m.isSum {
+		m.convention = metering.ConventionOf(m.name + countSuffix)
+	}
+	if m.convention != nil && pointCount(data) > 0 {
+		m.inOtherScope = c.firstScope(m, scope) != string(scope)
+	}
 	return true
+}
+
+type resourceMetric struct{ resource, metric string }
+
+// firstScope returns the scope in which the request first had m for its resource. A Collector can
+// split a resource into several messages, so it is recognized by its identity.
+func (c *converter) firstScope(m *metric, scope identity) string {
+	if c.scopes == nil {
+		c.scopes = make(map[resourceMetric]string)
+	}
+	key := resourceMetric{string(m.resource.identity), m.name}
+	if _, seen := c.scopes[key]; !seen {
+		c.scopes[key] = string(scope)
+	}
+	return c.scopes[key]
 }
 
 var errMetricName = fmt.Errorf("the name, with its unit, must have a letter or digit, and at most %d bytes", maxMetricBytes)
@@ -388,6 +416,7 @@ func (c *converter) point(m *metric, data pmetric.Metric, i int) (p point, ok bo
 	if h.start == h.time && !m.straightFromSDK() || m.polled {
 		p.flags |= unknownStart
 	}
+	p.warnings[SeveralScopes] = m.inOtherScope
 	c.nameSamples(&p)
 	return p, true
 }
@@ -406,7 +435,7 @@ func sumSamples(d pmetric.NumberDataPoint) (_ []sample, err error) {
 	return []sample{{value: value}}, err
 }
 
-const sumSuffix = "_sum"
+const countSuffix, sumSuffix = "_count", "_sum"
 
 // setCountAndSum sets the first samples of a histogram, with capacity for its buckets. A missing sum has no suffix.
 func (p *point) setCountAndSum(count uint64, sum float64, hasSum bool, buckets int) error {
@@ -414,7 +443,7 @@ func (p *point) setCountAndSum(count uint64, sum float64, hasSum bool, buckets i
 		return fmt.Errorf("the count %d does not fit in a signed 64-bit integer", count)
 	}
 	p.samples = make([]sample, firstBucketSample, firstBucketSample+buckets)
-	p.samples[countSample] = sample{suffix: "_count", value: quipu.Int(int64(count))}
+	p.samples[countSample] = sample{suffix: countSuffix, value: quipu.Int(int64(count))}
 	if value, err := quipu.RoundFloat(sum); hasSum && err == nil {
 		p.samples[sumSample] = sample{suffix: sumSuffix, value: value}
 	} else {
@@ -502,38 +531,6 @@ func (c *converter) identifyDelta(p *point, h header) {
 	c.name = strconv.AppendInt(c.name[:0], p.time%sliceLength/int64(time.Millisecond), 36)
 	c.name = hex.AppendEncode(c.name, sum[:hashBytes])
 	p.id = string(c.name)
-}
-
-// nameSamples sets the series names from c.attributes. If one name is too long, the whole point overflows.
-func (c *converter) nameSamples(p *point) {
-	m := p.metric
-	c.labels = c.appendLabels(c.labels[:0], c.attributes)
-	for _, l := range m.resource.labels {
-		c.labels = setLabel(c.labels, l, l.Name == jobLabel)
-	}
-	le := -1
-	if !m.isSum {
-		c.labels = setLabel(c.labels, quipu.Label{Name: "le"}, true)
-		le, _ = findLabel(c.labels, "le")
-	}
-	for i := range p.samples {
-		p.samples[i].source = int16(i)
-	}
-	for i := 0; i < len(p.samples) && !p.tooLong; i++ {
-		s := &p.samples[i]
-		if le >= 0 {
-			c.labels[le].Value = s.le
-		}
-		if p.has(i) {
-			c.name = quipu.AppendLabels(append(append(c.name[:0], m.name...), s.suffix...), c.labels)
-			s.name, p.tooLong = string(c.name), len(c.name) > quipu.MaxNameBytes
-		}
-	}
-	for i := 0; i < len(p.samples) && p.tooLong; i++ {
-		if s := &p.samples[i]; p.has(i) {
-			s.name = string(m.appendOverflowName(c.name[:0], s))
-		}
-	}
 }
 
 // has reports whether the sample at position i has a value. Only the sum of a histogram is optional.

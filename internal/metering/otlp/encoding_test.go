@@ -195,7 +195,7 @@ func TestAttributesDoNotExpand(t *testing.T) {
 			runtime.ReadMemStats(&before)
 			report, err := f.receiver.Export(context.Background(), f.tenant, req)
 			runtime.ReadMemStats(&after)
-			if err != nil || report.Points[Accepted] != 1 || i < 2 && report.Overflowed != 1 {
+			if err != nil || report.Points[Accepted] != 1 || i < 2 && report.Warnings[Overflow] != 1 {
 				t.Errorf("%s in place %d: got %v, %v", name, i, report, err)
 			}
 			// Hashing copies a value of type bytes, but the copy is garbage at once.

@@ -192,6 +192,9 @@ func (f *fixture) checkHistory() map[period]quipu.Decimal {
 	totals := map[metering.Step]map[string]quipu.Decimal{metering.Hour: {}, metering.Day: {}}
 	for name, value := range f.list(metering.RollupPrefix) {
 		r, _ := metering.ParseRollup(name)
+		if r.Step == metering.Minute {
+			continue
+		}
 		series, p := r.Metric+r.Labels, period{r.Metric, r.Step, r.Start}
 		totals[r.Step][series], _ = totals[r.Step][series].Add(value)
 		periods[p], _ = periods[p].Add(value)

@@ -17,16 +17,17 @@ import (
 
 // The hidden names. See the package comment.
 const (
-	prefix          = naming.HiddenPrefix + "o/"
-	horizonName     = prefix + "horizon"
-	markName        = prefix + "mark"
-	sweepName       = prefix + "sweep"
-	streamsName     = prefix + "streams"
-	timePrefix      = prefix + "t/"
-	valuePrefix     = prefix + "v/"
-	slicePrefix     = prefix + "d/"
-	tombstonePrefix = prefix + "f/"
-	unionPrefix     = prefix + "b/"
+	prefix              = naming.HiddenPrefix + "o/"
+	horizonName         = prefix + "horizon"
+	markName            = prefix + "mark"
+	sweepName           = prefix + "sweep"
+	streamsName         = prefix + "streams"
+	serviceOverflowName = prefix + "overflow"
+	timePrefix          = prefix + "t/"
+	valuePrefix         = prefix + "v/"
+	slicePrefix         = prefix + "d/"
+	tombstonePrefix     = prefix + "f/"
+	unionPrefix         = prefix + "b/"
 )
 
 // sliceLength is the period whose delta points share a set. It is part of the stored format.

@@ -10,6 +10,7 @@
 //	o/mark       when the horizon last advanced
 //	o/sweep      the position of the cleanup, while one is in progress
 //	o/streams    the number of cumulative streams
+//	o/overflow   the set of the names of the services' overflow series (overflow.go)
 //	o/t/ID...    the time of a stream's newest point, and its layout; the revision guards the stream's values. If the
 //	             stream has a start time, the name continues with the ID of its sender and that time.
 //	o/v/ID/N     value N of a stream
@@ -64,6 +65,7 @@ type Receiver struct {
 	cfg        Config
 	sweeping   sync.Map // the tenants whose state this node is cleaning up now
 	logLimiter metering.LogLimiter
+	reclaims   metering.LogLimiter // allows one reclaimAllowance per tenant and minute
 
 	mu    sync.Mutex
 	stats Stats

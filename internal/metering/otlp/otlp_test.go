@@ -364,8 +364,8 @@ func TestLargestGroups(t *testing.T) {
 	sum := testPoint{start: epoch, time: epoch, value: 0.5, resource: h.resource}
 	h.value = 0.5
 	small := testPoint{name: "s", delta: true, resource: attrs{"service.name": strings.Repeat("x", 470)}}.at(epoch, 0.5, 1)
-	if report := f.export(Accepted, slices.Concat(many(h, 4), many(sum, 300), many(small, 300))...); report.Overflowed > 0 {
-		t.Errorf("%d points overflowed", report.Overflowed)
+	if report := f.export(Accepted, slices.Concat(many(h, 4), many(sum, 300), many(small, 300))...); report.Warnings[Overflow] > 0 {
+		t.Errorf("%d points overflowed", report.Warnings[Overflow])
 	}
 	f.forget()
 	if state := f.list(valuePrefix); len(state) > 0 {
@@ -379,8 +379,8 @@ func TestSeriesLimit(t *testing.T) {
 	p, h := testPoint{delta: true}, testPoint{name: "h", start: epoch, attrs: attrs{"a": 1}, bounds: []float64{1}}
 	f.export(Accepted, many(p.at(epoch, 1), 2)...)
 	f.export(Accepted, h.at(epoch, 3, 1, 1)) // only one of its four series would fit
-	if report := f.export(Accepted, many(p.at(second(1), 1), 5)...); report.Overflowed != 3 {
-		t.Errorf("%d points overflowed, want 3", report.Overflowed)
+	if report := f.export(Accepted, many(p.at(second(1), 1), 5)...); report.Warnings[Overflow] != 3 {
+		t.Errorf("%d points overflowed, want 3", report.Warnings[Overflow])
 	}
 	const overflow = `otel_metric_overflow="true"}`
 	f.check(`m_total{i="0"}`, "2", `m_total{i="1"}`, "2", `m_total{`+overflow, "3",

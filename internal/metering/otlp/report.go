@@ -66,6 +66,8 @@ const (
 	InvalidSum
 	InvalidBuckets
 	BoundLimit
+	Overflow
+	SeveralScopes
 	warningCount
 )
 
@@ -98,6 +100,16 @@ var warnings = [warningCount]reason{
 	InvalidSum:     {"invalid_sum", "the sum is NaN or out of range, so only the counts were added", "record only finite values"},
 	InvalidBuckets: {"invalid_buckets", "the buckets are far from adding up to the count", "correct the sender's instrumentation"},
 	BoundLimit:     {"bound_limit", "the metric has had too many bounds, so new buckets were omitted", "use fixed bounds, under a new name"},
+	Overflow: {
+		"overflow", "the point went to an overflow series, which lacks most of its labels",
+		"send fewer and shorter attribute values; if the tenant is at --otlp-max-series, " +
+			"delete the series at fault or raise that limit",
+	},
+	SeveralScopes: {
+		"several_scopes", "two instrumentations of one process record this metric, " +
+			"so its requests may have counted twice",
+		"if both see the same requests, disable one of them",
+	},
 }
 
 // String returns a short name, such as "falling".
@@ -108,8 +120,6 @@ type Stats struct {
 	// Points is indexed by Outcome, and Warnings by Warning.
 	Points   [outcomeCount]int64
 	Warnings [warningCount]int64
-	// Overflowed is the number of points that went to an overflow series.
-	Overflowed int64
 }
 
 // Report is the result of one request.
@@ -141,9 +151,6 @@ func (r *Report) addExample(why *reason, metric string, cause error) {
 // addPoint records the results of a batch for p.
 func (r *Report) addPoint(p *point) {
 	r.add(p.outcome, p.parts, p.metric.otelName, nil)
-	if p.overflowed {
-		r.Overflowed += int64(p.parts)
-	}
 	for w, warned := range p.warnings {
 		if warned && !p.outcome.IsRejection() {
 			if r.Warnings[w] == 0 {
@@ -175,7 +182,6 @@ func (r *Receiver) record(tenant string, report *Report) {
 	for w, n := range report.Warnings {
 		r.stats.Warnings[w] += n
 	}
-	r.stats.Overflowed += report.Overflowed
 	r.mu.Unlock()
 	for why, e := range report.examples {
 		if r.logLimiter.Allow(r.cfg.Now(), tenant, why.name) {

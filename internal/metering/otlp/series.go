@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"github.com/quipudb/quipu/clients/go/quipu"
-	"github.com/quipudb/quipu/internal/limit"
+	"github.com/quipudb/quipu/internal/metering"
 	"github.com/quipudb/quipu/internal/store"
 )
 
@@ -17,13 +17,10 @@ type series struct {
 	guard store.Precondition // holds while the stored series is unchanged
 }
 
-// seriesTable holds the series that a batch may write, and the tenant's capacity for new series.
+// seriesTable holds the series that a batch may write.
 type seriesTable struct {
 	series map[string]*series
 	unread []*series
-	// size is the tenant's number of names. It is read only if a series is missing. Ordinary series are created up to
-	// maxRegular names, and overflow series up to maxOverflow.
-	size, maxRegular, maxOverflow int64
 
 	// Buffers for one point.
 	targets    []*series
@@ -40,18 +37,24 @@ func (t *seriesTable) lookup(name string) *series {
 	return s
 }
 
-// resolve sets t.targets to the series of each output of p, or to its overflow series. The element of an output
+// missingSeries returns the number of series in the table that do not exist.
+func (t *seriesTable) missingSeries() (missing int64) {
+	for _, s := range t.series {
+		if s.kind == store.KindNone {
+			missing++
+		}
+	}
+	return missing
+}
+
+// resolve sets t.targets to the series of each output of p at a destination. The element of an output
 // that must not be written is nil. It returns the number of series that do not exist.
-func (t *seriesTable) resolve(p *point, overflow bool) (missing int64) {
+func (t *seriesTable) resolve(p *point, d destination) (missing int64) {
 	t.targets = t.targets[:0]
-	for i := range p.outputs {
+	for i := range p.outputsAt(d) {
 		var s *series
 		if output := &p.outputs[i]; p.has(i) {
-			name := output.name
-			if overflow {
-				name = string(p.metric.appendOverflowName(nil, output))
-			}
-			if s = t.lookup(name); output.filled && s.kind != store.KindCounter {
+			if s = t.lookup(p.seriesName(output, d)); output.filled && s.kind != store.KindCounter {
 				s = nil
 			} else if s.kind == store.KindNone {
 				missing++
@@ -117,55 +120,16 @@ func (r *readSet) run(ctx context.Context, b *batch, ops ...store.Op) ([]store.R
 	return results[:len(ops)], nil
 }
 
-// readCapacity finds out how many series the batch may create. If that may not be enough, it reads the overflow series.
-func (b *batch) readCapacity(ctx context.Context) (err error) {
-	var missing int64
-	for _, s := range b.series {
-		if s.kind == store.KindNone {
-			missing++
-		}
-	}
-	if missing == 0 {
-		return nil
-	}
-	if b.size, err = b.cfg.Backend.Size(ctx, b.tenant); err != nil {
-		return err
-	}
-	b.maxRegular, b.maxOverflow = seriesLimits(b.cfg.Metering.OTLP.MaxSeries.Or(b.tenant, limit.OTLPSeries), b.cfg.Limits.MaxNamesOf(b.tenant))
-	if b.size+missing <= b.maxRegular {
-		return nil
-	}
-	for i := range b.points {
-		if p := &b.points[i]; b.resolve(p, false) > 0 {
-			b.resolve(p, true)
-		}
-	}
-	_, err = b.readWithSeries(ctx, nil)
-	return err
-}
-
-// seriesLimits returns the numbers of names up to which a tenant gets new ordinary series and new overflow series.
-// Overflow series need a limit too, because a sender can invent metric names and bucket bounds. maxNames is 0 or the
-// limit that the store enforces, a tenth of which is left for overflow series.
-func seriesLimits(maxSeries, maxNames int64) (regular, overflow int64) {
-	const minOverflowSeries = 1000
-	regular = maxSeries
-	overflow = max(regular, regular+max(regular/10, minOverflowSeries)) // the sum wraps if there is no limit
-	if maxNames > 0 {
-		return min(regular, maxNames-max(maxNames/10, 1)), min(overflow, maxNames)
-	}
-	return regular, overflow
+// hasFullRollup reports whether a commit has failed because a rollup of s would exceed 64 bits.
+func (b *batch) hasFullRollup(s *series) bool {
+	return len(b.full) > 0 && (b.full[s.name] || b.full[metering.MinuteSeries(s.name)])
 }
 
 // addIncrements adds b.changes to the series of p, or else to its overflow series. It returns Accepted, or a
 // rejection after changing nothing.
 func (b *batch) addIncrements(p *point) Outcome {
-	overflow := p.tooLong
-	missing := b.resolve(p, false)
-	if missing > 0 && b.size+missing > b.maxRegular && !overflow {
-		overflow, missing = true, b.resolve(p, true)
-	}
-	if missing > 0 && b.size+missing > b.maxOverflow {
+	destination, missing, found := b.chooseDestination(p)
+	if !found {
 		return SeriesLimit
 	}
 	b.increments = b.increments[:0]
@@ -175,7 +139,7 @@ func (b *batch) addIncrements(p *point) Outcome {
 		if source := p.outputs[i].source; source != noSource {
 			increment = b.changes[source].increment
 		}
-		ok := s == nil || !b.full[s.name] && (s.kind == store.KindNone || s.kind == store.KindCounter)
+		ok := s == nil || !b.hasFullRollup(s) && (s.kind == store.KindNone || s.kind == store.KindCounter)
 		if s != nil && ok && i >= firstBucketSample {
 			if i == len(b.targets)-1 {
 				below = b.targets[countSample].value.Floor()
@@ -194,8 +158,9 @@ func (b *batch) addIncrements(p *point) Outcome {
 		}
 		b.increments = append(b.increments, increment)
 	}
-	b.size, p.overflowed = b.size+missing, overflow
-	if p.hasBuckets() {
+	b.useCapacity(destination)
+	p.warnings[Overflow] = destination != ownSeries
+	if len(b.targets) > firstBucketSample {
 		b.useUnion(p, missing > 0)
 	}
 	if missing == 0 && !hasIncrement(b.changes) {

@@ -204,9 +204,13 @@ func (q *Query) parseStep(params url.Values) error {
 	case !given:
 		q.step = metering.Day
 	default:
-		if q.step, _ = metering.ParseStep(name); q.step < metering.Hour {
-			return quipu.Invalid("step", "must be hour, day, week, month, year or total, not %.64q", name)
+		var ok bool
+		if q.step, ok = metering.ParseStep(name); !ok {
+			return quipu.Invalid("step", "must be minute, hour, day, week, month, year or total, not %.64q", name)
 		}
+	}
+	if q.step == metering.Minute {
+		return q.checkMinutes()
 	}
 	return nil
 }
@@ -216,6 +220,15 @@ func (q *Query) stepName() string {
 		return totalName
 	}
 	return q.step.String()
+}
+
+// rollupSteps returns the steps of the rollups that the query can read, from shortest to longest.
+func (q *Query) rollupSteps() []metering.Step {
+	if q.step == metering.Minute {
+		return []metering.Step{metering.Minute}
+	}
+	steps := slices.Clone(metering.RollupSteps(q.kind, q.perSubject()))
+	return slices.DeleteFunc(steps, func(s metering.Step) bool { return s > q.step })
 }
 
 // perSubject reports whether the query reads the rollups of subjects.

@@ -82,10 +82,13 @@ type history struct {
 
 // timeRange returns the range of q, whose kind must be known. It fails unless the rollups give an exact answer.
 func (h *history) timeRange(q *Query) (from, to time.Time, err error) {
+	if q.step == metering.Minute {
+		return h.minuteRange(q)
+	}
 	step := min(q.step, metering.Day) // of the rollups that every month in the range needs
 	from, to = h.defaultRange(q.from.in(h.Location), q.to.in(h.Location), step)
 	if !to.After(from) {
-		return from, to, quipu.Invalid("to", "must be after from: the range includes from, but not to")
+		return from, to, errEmptyRange()
 	}
 	if err := h.checkRetained(from, to, step); err != nil {
 		return from, to, err
@@ -94,6 +97,10 @@ func (h *history) timeRange(q *Query) (from, to time.Time, err error) {
 		return from, to, err
 	}
 	return from, to, h.checkBound("to", to, q.kind)
+}
+
+func errEmptyRange() error {
+	return quipu.Invalid("to", "must be after from: the range includes from, but not to")
 }
 
 // defaultRange replaces a zero bound with the limit of the retained history. The result is at the start of a month.

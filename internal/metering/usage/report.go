@@ -131,8 +131,7 @@ func (b *builder) plan(ctx context.Context) (err error) {
 	if !q.allSubjects() && q.cursor.Start.After(first) {
 		first, _ = b.periodOf(q.cursor.Start)
 	}
-	steps := slices.Clone(metering.RollupSteps(q.kind, q.perSubject()))
-	b.spans = h.cover(first, b.to, slices.DeleteFunc(steps, func(s metering.Step) bool { return s > q.step }))
+	b.spans = h.cover(first, b.to, q.rollupSteps())
 	if q.allSubjects() && len(b.spans) > limit.UsageSpans {
 		return tooLarge("a report by subject with step=%s can cover about %d %vs; use a shorter range or a longer step",
 			q.stepName(), limit.UsageSpans, q.step.Parent())
@@ -155,7 +154,7 @@ func (r *Reporter) kindOf(ctx context.Context, q *Query) (store.NameKind, error)
 			kind = store.KindCounter
 		}
 	}
-	if kind == store.KindItems && q.step == metering.Hour {
+	if kind == store.KindItems && q.step <= metering.Hour {
 		return kind, quipu.Invalid("step", "must be day or longer for a set: distinct items are not kept per hour")
 	}
 	return kind, nil

@@ -197,7 +197,7 @@ func TestReportErrors(t *testing.T) {
 		add("4", `both{k="1"}`, "5", nil), item("5", `both{k="2"}`, "x", nil))
 	for query, want := range map[string]string{
 		"": "name is empty", "name=a{": "name must not", "name=s&step=hour": "step must be day or longer", "name=both": "kind is required",
-		"name=c&step=minute": "step must be", "name=c&step=": "step must be", "name=c&kind=gauge": "kind must be",
+		"name=c&step=second": "step must be", "name=c&step=": "step must be", "name=c&kind=gauge": "kind must be",
 		"name=c&by=a,": "by must be", "name=c&by=label:*": "by must be", "name=c&by=a" + strings.Repeat(",a", 64): "by has 65",
 		"name=c&from=2026-02-30": "from must be", "name=c&to=0001-01-01": "to must be", "name=c&to=2026-03-01T00:00:00+01:00": "%2B",
 		"name=c&from=2026-03-01&to=2026-03-01": "to must be after", "name=big": "overflows",

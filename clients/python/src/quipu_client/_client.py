@@ -163,7 +163,7 @@ class AsyncClient:
         *,
         start: date | None = None,
         end: date | None = None,
-        step: Literal["hour", "day", "week", "month", "year", "total"] | None = None,
+        step: Step | None = None,
         subject: str | None = None,
         labels: Mapping[str, str | Sequence[str]] | None = None,
         by: str | Sequence[str] = (),

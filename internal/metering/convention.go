@@ -1,0 +1,138 @@
+package metering
+
+import (
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/quipudb/quipu/clients/go/quipu"
+)
+
+// JobLabel holds the name of the service that a series belongs to.
+const JobLabel = "job"
+
+// otherError replaces the type of an error. It is OpenTelemetry's fallback value for error.type.
+const otherError = "_OTHER"
+
+// Convention describes the labels of a request metric: a histogram of the durations of the
+// requests that a server has answered. See https://opentelemetry.io/docs/specs/semconv/.
+//
+// A service's requests and errors follow from a few of those labels, which have few values. Overflow
+// series and minute rollups keep only these, so their number does not depend on what visitors send.
+//
+// The dashboard has the same list of metrics in conventions.js. testdata/conventions.json tests both.
+type Convention struct {
+	statusLabels []string
+	isStatus     func(value string) bool
+	errorLabel   string
+}
+
+// Some libraries combine the name of one OpenTelemetry convention with the unit or the status
+// label of another.
+var (
+	otelHTTP = &Convention{
+		statusLabels: []string{"http_response_status_code", "http_status_code"},
+		isStatus:     isHTTPStatus,
+		errorLabel:   "error_type",
+	}
+	otelRPC = &Convention{
+		statusLabels: []string{"rpc_response_status_code", "rpc_grpc_status_code"},
+		isStatus:     isGRPCStatus,
+		errorLabel:   "error_type",
+	}
+	micrometer = &Convention{
+		statusLabels: []string{"status"},
+		isStatus:     isHTTPStatus,
+		errorLabel:   "exception",
+	}
+)
+
+var conventions = map[string]*Convention{
+	"http_server_request_duration_seconds":      otelHTTP,
+	"http_server_request_duration_milliseconds": otelHTTP,
+	"http_server_duration_seconds":              otelHTTP,
+	"http_server_duration_milliseconds":         otelHTTP,
+	"http_server_requests_seconds":              micrometer,
+	"http_server_requests_milliseconds":         micrometer,
+	"rpc_server_call_duration_seconds":          otelRPC,
+	"rpc_server_call_duration_milliseconds":     otelRPC,
+	"rpc_server_duration_seconds":               otelRPC,
+	"rpc_server_duration_milliseconds":          otelRPC,
+}
+
+// ConventionOf returns the convention of a request metric's count or sum, such as
+// "http_server_request_duration_seconds_count". For any other metric, it returns nil.
+func ConventionOf(metric string) *Convention {
+	for _, suffix := range []string{"_count", "_sum"} {
+		if histogram, ok := strings.CutSuffix(metric, suffix); ok {
+			return conventions[histogram]
+		}
+	}
+	return nil
+}
+
+// Labels returns the names of the labels that Reduce can keep.
+func (c *Convention) Labels() []string {
+	return slices.Concat([]string{JobLabel}, c.statusLabels, []string{c.errorLabel})
+}
+
+// Reduce returns the job, the valid status codes, and the error label with one fixed value.
+// It modifies labels, and keeps their order.
+func (c *Convention) Reduce(labels []quipu.Label) []quipu.Label {
+	kept := labels[:0]
+	for _, l := range labels {
+		if l.Value = c.ReduceValue(l); l.Value != "" {
+			kept = append(kept, l)
+		}
+	}
+	return kept
+}
+
+// ReduceValue returns the value that Reduce gives to l, or "" if it removes l.
+func (c *Convention) ReduceValue(l quipu.Label) string {
+	switch {
+	case l.Name == JobLabel:
+		return l.Value
+	case slices.Contains(c.statusLabels, l.Name) && c.isStatus(l.Value):
+		return l.Value
+	case l.Name == c.errorLabel && isError(l.Value):
+		return otherError
+	}
+	return ""
+}
+
+// isError reports whether an error label names an error. Micrometer sets it for every request.
+func isError(value string) bool { return value != "" && !strings.EqualFold(value, "none") }
+
+func isHTTPStatus(value string) bool {
+	code, err := strconv.Atoi(value)
+	return err == nil && len(value) == 3 && code >= 100
+}
+
+// isGRPCStatus accepts the number or the name of a code in https://grpc.io/docs/guides/status-codes/.
+// Libraries spell a name as NOT_FOUND, NotFound or not_found.
+func isGRPCStatus(value string) bool {
+	switch strings.ToUpper(strings.ReplaceAll(value, "_", "")) {
+	case "OK", "CANCELLED", "CANCELED", "UNKNOWN", "INVALIDARGUMENT", "DEADLINEEXCEEDED", //nolint:misspell // gRPC's name
+		"NOTFOUND", "ALREADYEXISTS", "PERMISSIONDENIED", "RESOURCEEXHAUSTED", "FAILEDPRECONDITION",
+		"ABORTED", "OUTOFRANGE", "UNIMPLEMENTED", "INTERNAL", "UNAVAILABLE", "DATALOSS",
+		"UNAUTHENTICATED":
+		return true
+	}
+	const maxCode = 16
+	code, err := strconv.ParseUint(value, 10, 8)
+	return err == nil && len(value) <= 2 && code <= maxCode
+}
+
+// MinuteSeries returns the series whose minute rollups include the given canonical series. If that
+// is not the count or sum of a request metric, it has no minute rollups, and the result is "".
+func MinuteSeries(series string) string {
+	metric, _, _ := strings.Cut(series, "{")
+	c := ConventionOf(metric)
+	if c == nil {
+		return ""
+	}
+	_, labels, _ := quipu.ParseSeries(series)
+	buf := append(make([]byte, 0, quipu.MaxNameBytes), metric...)
+	return string(quipu.AppendLabels(buf, c.Reduce(labels)))
+}

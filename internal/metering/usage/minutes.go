@@ -1,0 +1,81 @@
+package usage
+
+import (
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/quipudb/quipu/clients/go/quipu"
+	"github.com/quipudb/quipu/internal/limit"
+	"github.com/quipudb/quipu/internal/metering"
+	"github.com/quipudb/quipu/internal/store"
+)
+
+// Minute rollups exist only for some metrics, labels and times; see metering.Convention. A query for
+// anything else would find no rollups. It must fail, because an empty report means 0.
+
+// checkMinutes returns an error unless minute rollups have the metric and the labels of q.
+func (q *Query) checkMinutes() error {
+	convention := metering.ConventionOf(q.metric)
+	if convention == nil || q.kind == store.KindItems {
+		return quipu.Invalid("step", "must be hour or longer: minutes are kept only for the _count "+
+			"and _sum of request metrics, such as http_server_request_duration_seconds_count")
+	}
+	kept := convention.Labels()
+	notKept := func(field, name string) error {
+		return quipu.Invalid(field, "cannot use %.64q: minutes are kept only by %s; use step=hour",
+			name, strings.Join(kept, ", "))
+	}
+	if q.subject != "" {
+		return notKept("subject", q.subject)
+	}
+	for _, entry := range q.By {
+		if !slices.Contains(kept, strings.TrimPrefix(entry, labelPrefix)) {
+			return notKept("by", entry)
+		}
+	}
+	for _, name := range slices.Sorted(maps.Keys(q.filters)) {
+		if !slices.Contains(kept, name) {
+			return notKept("label", name)
+		}
+		for _, value := range q.filters[name] {
+			if stored := convention.ReduceValue(quipu.Label{Name: name, Value: value}); stored != value {
+				return quipu.Invalid("label", "cannot select %s=%.64q: minutes are kept only with %q "+
+					"in place of that value; use step=hour", name, value, stored)
+			}
+		}
+	}
+	return nil
+}
+
+// minuteRange is timeRange for the step Minute.
+func (h *history) minuteRange(q *Query) (from, to time.Time, err error) {
+	oldest, _ := metering.Minute.Period(h.Now.Add(-limit.MinuteRetention), h.Location)
+	from, to = q.from.in(h.Location), q.to.in(h.Location)
+	if from.IsZero() {
+		from = oldest
+		if !to.IsZero() && !to.After(from) {
+			return from, to, minutesExpired("to", oldest)
+		}
+	}
+	if to.IsZero() { // a sender's clock can be ahead
+		_, to = metering.Minute.Period(later(from, h.Now).Add(limit.MaxClockSkew), h.Location)
+	}
+	if !to.After(from) {
+		return from, to, errEmptyRange()
+	}
+	if later(from, q.cursor.Start).Before(oldest) { // earlier pages may have expired by now
+		return from, to, minutesExpired("from", oldest)
+	}
+	const reason = "the step is a minute"
+	if err := checkAligned("from", from, metering.Minute, reason); err != nil {
+		return from, to, err
+	}
+	return from, to, checkAligned("to", to, metering.Minute, reason)
+}
+
+func minutesExpired(field string, oldest time.Time) error {
+	return quipu.Invalid(field, "is too early: minutes are kept only for %.0f hours, and those "+
+		"before %s have expired; use step=hour", limit.MinuteRetention.Hours(), formatTime(oldest))
+}
