@@ -49,7 +49,7 @@ type commands struct {
 	Get    getCmd    `cmd:"" group:"data" help:"Print a counter's value, or fail if it does not exist."`
 	Set    setCmd    `cmd:"" group:"data" help:"Set a counter's value."`
 	Reset  resetCmd  `cmd:"" group:"data" help:"Set a counter to 0 and print its previous value."`
-	Delete deleteCmd `cmd:"" group:"data" help:"Delete a counter, item set or hash."`
+	Delete deleteCmd `cmd:"" group:"data" help:"Delete counters, item sets or hashes."`
 	List   listCmd   `cmd:"" group:"data" help:"List the values and names of counters."`
 	Items  itemsCmd  `cmd:"" group:"data" help:"Add, remove, count or list the distinct items of a set."`
 	Hash   hashCmd   `cmd:"" group:"data" help:"List hashes of numbers, or print the fields of a hash."`

@@ -65,7 +65,11 @@ func TestFractions(t *testing.T) {
 	expectOutput(t, "get n", "1.5")
 	expectOutput(t, "reset n", "1.5")
 	expectOutput(t, "add n 0.1", "0.1")
-	expectOutput(t, "delete n", "0.1")
+	expectOutput(t, "add a,b 2", "2")
+	expectExit(t, "delete n n", exitUsage, "twice")
+	for range 2 {
+		expectOutput(t, "delete n absent a,b --request-id several", "0.1\n0\n2")
+	}
 }
 
 // TestInvalidNames checks that invalid names and items are rejected instead of being merged.

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/quipudb/quipu/clients/go/client"
@@ -71,11 +72,32 @@ func (c *resetCmd) Run(ctx context.Context, cl *client.Client) error {
 
 type deleteCmd struct {
 	writeFlags
-	Name string `arg:"" help:"Name of the counter, item set or hash."`
+	Names []string `arg:"" sep:"none" help:"Names of the counters, item sets or hashes."`
 }
 
+// Run deletes all of the names or none, and prints the previous value of each.
 func (c *deleteCmd) Run(ctx context.Context, cl *client.Client) error {
-	return c.write(ctx, cl, client.Op{Kind: client.KindDelete, Name: c.Name})
+	id := c.requestID(cl)
+	var ops []client.Op
+	for i, name := range c.Names {
+		if err := quipu.ValidateName(name); err != nil {
+			return err
+		}
+		if slices.Contains(c.Names[:i], name) {
+			return usageErrorf("the name %q is given twice", name)
+		}
+		ops = append(ops, client.Op{Kind: client.KindDelete, Name: name, ID: id})
+	}
+	results, err := cl.Atomic(ctx, ops)
+	if err != nil {
+		return withRetryHint(err, id)
+	}
+	for i, op := range ops {
+		if err := c.printResult(op, results[i]); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 type listCmd struct {
@@ -89,7 +111,7 @@ func (c *listCmd) Run(ctx context.Context, cl *client.Client) error {
 	})
 }
 
-// writeFlags are shared by the commands that modify one counter.
+// writeFlags are shared by the commands that modify counters.
 type writeFlags struct {
 	tenantFlags
 	retryFlags
