@@ -79,6 +79,8 @@ func testGrafanaServices(t *testing.T, d *grafanaDashboard) {
 		d.expect(perRound("Requests by route"), legendValues{fast: 15, slow: 5})
 		d.expect(d.target("Error rate"), legendValues{service: 0.1})
 		d.expect(d.target("Error rate by route"), legendValues{fast: 0, slow: 0.4})
+		d.expect(d.targets("Error rate")[1], legendValues{service + " (no status)": 0.15})
+		d.expect(d.targets("Error rate by route")[1], legendValues{fast + " (no status)": 0.2})
 		d.expect(d.target("Mean latency"), legendValues{service: 0.075})
 		d.expect(d.target("Mean latency by route"), legendValues{fast: 0.05, slow: 0.15})
 		// Prometheus interpolates within a bucket. The 19th of 20 requests is the 4th of 5 between 0.1 and 0.2 s.
@@ -158,7 +160,8 @@ func exportServices(t *testing.T, n *server) {
 	t.Helper()
 	for service, histograms := range grafanaServices {
 		for _, h := range histograms {
-			h.exportBuckets(t, n, service, "/fast", "200", 14)
+			h.exportBuckets(t, n, service, "/fast", "200", 11)
+			h.exportBuckets(t, n, service, "/fast", "UNKNOWN", 3)
 			h.exportBuckets(t, n, service, "/fast", "404", 1)
 			h.exportBuckets(t, n, service, "/slow", "200", 3)
 			h.exportBuckets(t, n, service, "/slow", "503", 1)
@@ -318,14 +321,19 @@ func (d *grafanaDashboard) query(target grafanaTarget) (legendValues, error) {
 	return values, nil
 }
 
-// target returns the only query of a panel.
+// target returns the first query of a panel.
 func (d *grafanaDashboard) target(title string) grafanaTarget {
 	d.t.Helper()
+	return d.targets(title)[0]
+}
+
+func (d *grafanaDashboard) targets(title string) []grafanaTarget {
+	d.t.Helper()
 	i := slices.IndexFunc(d.panels, func(p grafanaPanel) bool { return p.Title == title })
-	if i < 0 || len(d.panels[i].Targets) != 1 {
-		d.t.Fatalf("there is no panel %q with one query", title)
+	if i < 0 || len(d.panels[i].Targets) == 0 {
+		d.t.Fatalf("there is no panel %q with a query", title)
 	}
-	return d.panels[i].Targets[0]
+	return d.panels[i].Targets
 }
 
 // expectData waits until every query of every panel has data.
