@@ -117,7 +117,7 @@ test-integration: ## Run the slow tests, with real servers, the race detector an
 test-long: ## Run every long target in turn (needs root; takes about eight hours)
 	@$(MAKE) --no-print-directory --keep-going --jobs 1 $(LONG_TARGETS)
 
-lint: ## Run golangci-lint and actionlint, and check go.mod
+lint: ## Run golangci-lint, actionlint and Biome, and check go.mod (needs Node.js)
 	@scripts/lint.sh
 
 vulncheck: ## Look for known vulnerabilities in the server and the Go client (needs the internet)

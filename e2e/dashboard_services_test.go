@@ -21,6 +21,7 @@ var (
 	mixedOTel         = httpConvention{"http.server.request.duration", "ms", "http.status_code", "http.route", "error.type"}
 	micrometerOTLP    = httpConvention{"http.server.requests", "milliseconds", "status", "uri", "exception"}
 	micrometerBridged = httpConvention{"http.server.requests", "s", "status", "uri", "exception"}
+	olderRPC          = httpConvention{"rpc.server.duration", "ms", "rpc.grpc.status_code", "rpc.method", "error.type"}
 	micrometerActive  = httpConvention{"http.server.requests.active", "milliseconds", "status", "uri", "exception"}
 )
 
@@ -32,23 +33,25 @@ type httpPoint struct {
 	sum                      float64
 }
 
+// otlpAttributes returns the values that are not empty in the JSON encoding of OTLP.
+func otlpAttributes(values map[string]string) []jsonObject {
+	list := []jsonObject{}
+	for key, value := range values {
+		if value != "" {
+			list = append(list, jsonObject{"key": key, "value": jsonObject{"stringValue": value}})
+		}
+	}
+	return list
+}
+
 // export sends the points to s, with the given time.
 func (c httpConvention) export(s *server, at time.Time, points ...httpPoint) {
 	s.t.Helper()
-	attributes := func(values map[string]string) []jsonObject {
-		list := []jsonObject{}
-		for key, value := range values {
-			if value != "" {
-				list = append(list, jsonObject{"key": key, "value": jsonObject{"stringValue": value}})
-			}
-		}
-		return list
-	}
 	var resources []jsonObject
 	for _, p := range points {
 		point := jsonObject{
 			"timeUnixNano": fmt.Sprint(at.UnixNano()), "count": fmt.Sprint(p.count),
-			"attributes": attributes(map[string]string{c.route: p.route, c.status: p.status, c.errorType: p.errorType}),
+			"attributes": otlpAttributes(map[string]string{c.route: p.route, c.status: p.status, c.errorType: p.errorType}),
 		}
 		if p.sum != 0 {
 			point["sum"] = p.sum
@@ -57,7 +60,7 @@ func (c httpConvention) export(s *server, at time.Time, points ...httpPoint) {
 		histogram := jsonObject{"aggregationTemporality": delta, "dataPoints": []jsonObject{point}}
 		resource := map[string]string{"service.namespace": p.namespace, "service.name": p.service, "host.name": p.host}
 		resources = append(resources, jsonObject{
-			"resource":     jsonObject{"attributes": attributes(resource)},
+			"resource":     jsonObject{"attributes": otlpAttributes(resource)},
 			"scopeMetrics": []jsonObject{{"metrics": []jsonObject{{"name": c.name, "unit": c.unit, "histogram": histogram}}}},
 		})
 	}
@@ -98,7 +101,7 @@ func testDashboardServices(t *testing.T) {
 		httpPoint{namespace: "shop", service: "web", host: "b", route: "/cart", status: "503", errorType: "503", count: 4, sum: 2},
 		httpPoint{namespace: "shop", service: "web", host: "b", route: "/pay", errorType: "Timeout", count: 2, sum: 8.986},
 		httpPoint{namespace: "shop", service: "web", host: "b", status: "404", errorType: "NotFound", count: 14, sum: 0.014})
-	b.wait(`rows('#services')`, `[["shop/web","120","6","5%","100 ms","≥ 2","≥ 0.1"]]`)
+	waitForRows(b, "#services", "shop/web|120|6|5%|100 ms")
 	followService(b, "shop/web")
 	waitForRows(b, "#routes", "/cart|200|100|10 ms", "/cart|503|4|500 ms", "(no route)|404|14|1 ms", "/pay|Timeout|2|4.49 s")
 	waitForRows(b, "#hosts", "a|100|0|0%|10 ms", "b|20|6|30%|550 ms")
@@ -117,9 +120,10 @@ func testDashboardServices(t *testing.T) {
 	}
 	currentOTel.export(s, now, httpPoint{status: "200", count: 1<<53 + 1})
 	b.click("#all-services")
+	b.click("#services .name button")
 	waitForRows(b, "#services", "(no service name)|9,007,199,254,740,993|0|0%|–", "bridge|10|0|0%|200 ms", "dup|8|0|0%|5 ms",
-		"mixed|2|2|100%|4 ms", "python|10|10|100%|7 ms", "shop/web|120|6|5%|100 ms", "spring|4|1|25%|3 ms")
-	b.wait(`text('.disputed')`, "")
+		"mixed|2|2|100%|4 ms", "python|10|10|100%|7 ms", "shop/web|120|6|5%|100 ms", "spring|4|1|25–50%|3 ms")
+	b.wait(`[text('#services .uncertain'), all('#warnings p').length]`, `["spring",1]`)
 	b.wait(`text('#report-range').endsWith('several metrics report them: 8 of the requests')`, "true")
 	b.checkLayouts("services")
 	for _, name := range []string{"(no service name)", "dup", "spring", "python"} {
@@ -144,8 +148,7 @@ func testDashboardServices(t *testing.T) {
 	// The name of this series is too long, so it goes to the overflow series.
 	currentOTel.export(s, now, httpPoint{service: "dup", route: strings.Repeat("/", 600), status: "500", count: 3})
 	followService(b, "dup")
-	b.wait(`/counts 9 .*A series limit removed the labels from 3 /.test(text('#warnings'))`, "true")
-	checkServiceRates(b)
+	b.wait(`/counts 11 .3 failed.*removed the routes from 3 /.test(text('#warnings'))`, "true")
 }
 
 func testDashboardServiceHistory(t *testing.T) {
@@ -180,7 +183,7 @@ func testDashboardServiceHistory(t *testing.T) {
 	b.wait(`text('#empty h2')`, "No requests in this range")
 	b.choose("#range", "7d")
 	waitForRows(b, "#services", "migrated|215|0|0%|10 ms", "skewed|100|0|0%|–", "sparse|6|0|0%|–", "upgraded|80|0|0%|–")
-	b.wait(`text('#services .disputed')`, "skewed|sparse|upgraded")
+	b.wait(`text('#services .uncertain')`, "skewed|sparse|upgraded")
 	followService(b, "skewed")
 	followService(b, "upgraded")
 	b.wait(`/disagree in 2 periods.* counts 80 .* omits 9 /.test(text('#warnings'))`, "true")
@@ -217,33 +220,56 @@ func testDashboardServiceRetention(t *testing.T) {
 	followService(b, "web")
 }
 
-// checkServiceRates simulates ten minutes of a service with 100 requests per second, which it reports in two conventions.
-// The day changes after 200 seconds, and the connection is lost from 300 to 400 seconds.
-func checkServiceRates(b *tab) {
-	b.t.Helper()
-	for _, c := range []struct {
-		interval int
-		phases   []int // for each instance, the second of its first export
-	}{{60, []int{1}}, {60, []int{59}}, {60, []int{10, 11, 14}}, {60, []int{5, 25, 45}}, {5, []int{1}}} {
-		got := b.run(fmt.Sprintf(`import('/assets/rates.js').then(({ServiceRates}) => {
-			const interval = %d, phases = %s, rates = new ServiceRates();
-			const conventions = [{metric: 'a'}, {metric: 'b'}];
-			const exports = t => phases.reduce((sum, phase) => sum + Math.floor((t - phase) / interval) + 1, 0);
-			const count = t => BigInt(100 * interval / phases.length * exports(t)) * 10n ** 18n;
-			for (let t = 0; t < 600; t += 3.3 + 0.3 * Math.sin(t)) {
-				if (t > 300 && t < 400) continue;
-				const days = t < 200 ? [count(t)] : [count(200), count(t) - count(200)];
-				rates.add(conventions.flatMap(convention =>
-					days.map((requests, start) => ({service: 's', convention, start, requests, errors: 0n}))), 1000 * t);
-				const {requests, partial} = rates.get(['s']), watched = t %% 400;
-				const isBound = watched < 95 && requests <= 100 && (requests > 0 || watched < interval + 8);
-				if (partial ? !isBound : Math.abs(requests - 100) > 10) return {t, requests, partial};
-			}
-		})`, c.interval, toJSON(c.phases)))
-		if got != "" {
-			b.t.Errorf("exports every %d s from %v: got %s, want a rate of about 100", c.interval, c.phases, got)
-		}
+// testDashboardIncident opens the page while one of several services is failing.
+func testDashboardIncident(t *testing.T) {
+	s, b := startWithTab(t, "#cluster", readback)
+	// The traffic continues into the future, so the rates do not depend on when the page reads them.
+	now := time.Now()
+	for minute := -8; minute < 20; minute++ {
+		at := now.Add(time.Duration(minute) * time.Minute)
+		currentOTel.export(s, at,
+			httpPoint{service: "api", status: "200", count: 1380, sum: 13.8},
+			httpPoint{service: "cart", status: "200", count: 60, sum: 60},
+			httpPoint{service: "pay", status: "200", count: 90},
+			httpPoint{service: "pay", status: "500", count: 30})
+		olderRPC.export(s, at,
+			httpPoint{service: "cart", route: "Add", status: "5", count: 540, sum: 540},
+			httpPoint{service: "cart", route: "Add", status: "14", count: 60, sum: 60})
 	}
+	for i, count := range []int64{10, 30, 20} {
+		at := now.Add(time.Duration(5*i-30) * time.Minute)
+		currentOTel.export(s, at, httpPoint{service: "batch", status: "500", count: count})
+	}
+
+	b.click("nav [data-view=services]")
+	b.wait(`rows('#services').map(row => [row[0], ...row.slice(5)].join('|'))`, toJSON([]string{
+		"pay|2|0.5|25%", "cart (gRPC)|10|1|10%", "api|23|0|0%", "batch|0|0|–", "cart|1|0|0%",
+	}))
+	b.wait(`text('#services tr:has(.failing) th')`, "pay|cart (gRPC)")
+	b.wait(`text('.rate-window, #current-requests, #current-errors')`, "36|5 min mean|1.5|5 min mean")
+	b.checkLayouts("incident")
+
+	for _, step := range []struct {
+		column int
+		want   string
+	}{
+		{1, "api|batch|cart|cart (gRPC)|pay"},
+		{2, "api|cart (gRPC)|pay|cart|batch"},
+		{5, "cart|api|cart (gRPC)|pay|batch"}, // 1 s, 10 ms, 1 ms, and two without a latency
+		{5, "cart (gRPC)|api|cart|pay|batch"},
+		{5, "pay|cart (gRPC)|api|batch|cart"},
+	} {
+		b.click(fmt.Sprintf("#services th:nth-child(%d) button", step.column))
+		b.wait(`text('#services tbody th')`, step.want)
+	}
+
+	followService(b, "cart (gRPC)")
+	waitForRows(b, "#routes", "Add|NOT_FOUND|15,120|1 ms", "Add|UNAVAILABLE|1,680|1 ms")
+	followService(b, "batch")
+	b.wait(`text('#requests-title')`, "Requests per minute")
+	checkBars(b, "#requests-chart", 10, 30, 20)
+	b.choose("#charts", "range")
+	b.wait(`text('#requests-title')`, "Requests per hour")
 }
 
 // checkBuckets checks that the list of counters skips the buckets of a histogram without reading them.

@@ -38,6 +38,7 @@ func TestDashboard(t *testing.T) {
 		"quotas":          testDashboardQuotas,
 		"services":        testDashboardServices,
 		"service history": testDashboardServiceHistory,
+		"incident":        testDashboardIncident,
 		"retention":       testDashboardServiceRetention,
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -131,6 +132,10 @@ func checkClusterView(t *testing.T, c *cluster, store, storeColumn, n1Restarts s
 		`["Degraded","Node n3 is down.","2 of 3","–"]`)
 	c.nodes[2].start()
 	b.wait(`[text('#health'), ...rows('#nodes').map(row => row[8]), text('#problems')]`, `["Healthy","`+n1Restarts+`","0","1",""]`)
+	// The lifetime figures of n3 are from before its restart.
+	b.wait(`rows('#nodes').slice(1).map(row => row.slice(9)).map(([requests, errors, latency]) =>
+		[Math.round(4 * number(errors) / number(requests)) / 4, /^[\d.]+ m?s$/.test(latency)])`,
+		`[[0.5,true],[0,true]]`)
 	return b
 }
 

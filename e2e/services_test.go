@@ -110,6 +110,7 @@ func TestGuideServices(t *testing.T) {
 	for _, s := range services {
 		want = append(want, []string{s.name, "123", "30"})
 	}
+	b.click("#services .name button")
 	b.wait(`rows('#services').map(row => row.slice(0, 3))`, toJSON(want))
 	b.wait(`rows('#services').every(row => parseFloat(row[4]) > 0)`, "true") // the mean latency
 	b.wait(`text('#warnings')`, "")
@@ -117,11 +118,11 @@ func TestGuideServices(t *testing.T) {
 		b.run("location.hash = " + toJSON(fragment+"&service="+s.name))
 		b.wait(`text('#service-name')`, s.name)
 		b.wait(`rows('#routes').map(row => row.slice(0, 3))`, toJSON([][]string{
-			{s.statusRoute, "200", "66"},
-			{s.statusRoute, "503", "18"},
-			{s.unknownRoute, "404", "24"},
-			{"/exception", "500", "12"},
-			{"/echo", "200", "3"},
+			{"GET " + s.statusRoute, "200", "66"},
+			{"GET " + s.statusRoute, "503", "18"},
+			{"GET " + s.unknownRoute, "404", "24"},
+			{"GET /exception", "500", "12"},
+			{"POST /echo", "200", "3"},
 		}))
 	}
 }
@@ -142,16 +143,24 @@ type guideService struct {
 	inFlight net.Conn
 }
 
-// installService builds a service, and checks that the guide shows its code.
-func installService(t *testing.T, setup serviceSetup, quipuURL string) *guideService {
+// newGuideService copies the service in dir. Its script so far only sets the guide's variables.
+func newGuideService(t *testing.T, setup serviceSetup, dir, quipuURL string) *guideService {
 	s := &guideService{serviceSetup: setup, t: t, quipuURL: quipuURL, addr: freeAddr(t), workDir: t.TempDir()}
-	dir := "examples/services/" + s.dir + "/"
-	copyDir(t, s.workDir, repo.Path(t, dir))
+	copyDir(t, s.workDir, dir)
 	t.Cleanup(func() {
 		if t.Failed() {
 			t.Logf("output of %s:\n%s", s.name, s.output.String())
 		}
 	})
+	adapt := strings.NewReplacer("http://127.0.0.1:8080", quipuURL, "NAME=shop", "NAME="+s.name, "INTERVAL=10000", "INTERVAL=1000")
+	s.script = adapt.Replace(metricsGuideBlocks(t, "Connect a service")[0])
+	return s
+}
+
+// installService builds a service, and checks that the guide shows its code.
+func installService(t *testing.T, setup serviceSetup, quipuURL string) *guideService {
+	dir := "examples/services/" + setup.dir + "/"
+	s := newGuideService(t, setup, repo.Path(t, dir), quipuURL)
 	if err := s.shell(s.install).Run(); err != nil {
 		t.Fatalf("%s: %v", s.install, err)
 	}
@@ -162,8 +171,6 @@ func installService(t *testing.T, setup serviceSetup, quipuURL string) *guideSer
 	for _, excerpt := range blocks[:len(blocks)-1] {
 		checkContains(t, squeeze(readRepoFile(t, dir+s.source)), squeeze(excerpt))
 	}
-	adapt := strings.NewReplacer("http://127.0.0.1:8080", quipuURL, "NAME=shop", "NAME="+s.name, "INTERVAL=10000", "INTERVAL=1000")
-	s.script = adapt.Replace(metricsGuideBlocks(t, "Connect a service")[0])
 	for line := range strings.Lines(blocks[len(blocks)-1]) {
 		// Instead of installing the latest packages, check that the example pins them.
 		switch words := strings.Fields(line); words[0] {
@@ -180,16 +187,21 @@ func installService(t *testing.T, setup serviceSetup, quipuURL string) *guideSer
 	return s
 }
 
-// metricsGuideBlocks returns the code blocks between a heading of the metrics guide and the next heading.
-func metricsGuideBlocks(t *testing.T, heading string) (blocks []string) {
+func metricsGuideBlocks(t *testing.T, heading string) []string {
 	t.Helper()
-	_, section, _ := strings.Cut(readRepoFile(t, "docs/guides/metrics.md"), "## "+heading+"\n")
+	return guideBlocks(t, "docs/guides/metrics.md", heading)
+}
+
+// guideBlocks returns the code blocks between a heading of a Markdown file and the next heading.
+func guideBlocks(t *testing.T, file, heading string) (blocks []string) {
+	t.Helper()
+	_, section, _ := strings.Cut(readRepoFile(t, file), "## "+heading+"\n")
 	section, _, _ = strings.Cut(section, "\n##")
 	for _, match := range regexp.MustCompile("(?s)```\\w+\n(.*?)```").FindAllStringSubmatch(section, -1) {
 		blocks = append(blocks, match[1])
 	}
 	if len(blocks) == 0 {
-		t.Fatalf("the metrics guide has no code under the heading %q", heading)
+		t.Fatalf("%s has no code under the heading %q", file, heading)
 	}
 	return blocks
 }

@@ -97,6 +97,8 @@ requirements=$testdata/redis/python/requirements.txt
 install_python "$(pinned redis-python "$requirements")" --no-deps --requirement "$requirements"
 requirements=$(dirname "$0")/../examples/services/fastapi/requirements.txt
 install_python "$(pinned fastapi "$requirements")" --no-deps --requirement "$requirements"
+requirements=$testdata/otel/frameworks/requirements.txt
+install_python "$(pinned otel-frameworks "$requirements")" --no-deps --requirement "$requirements"
 requirements=$(dirname "$0")/../clients/python/requirements-dev.txt
 install_python "$(pinned library-python "$requirements")" --no-deps --requirement "$requirements"
 

@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# Runs golangci-lint and checks go.mod in each module. Then checks the GitHub workflows.
+# Runs golangci-lint and checks go.mod in each module. Then checks the GitHub workflows and the
+# dashboard's JavaScript.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 # The default cache is shared between checkouts, and its results refer to files by absolute path.
@@ -13,3 +14,6 @@ for module in . clients/go; do
 	)
 done
 go run github.com/rhysd/actionlint/cmd/actionlint@v1.7.12
+biome=$(node --print 'require("./clients/typescript/package.json").devDependencies["@biomejs/biome"]')
+cd internal/api/dashboard
+npx --yes "@biomejs/biome@$biome" lint --error-on-warnings

@@ -69,7 +69,8 @@ function setToken(value) {
 /** Asks the server about the stored secret, if any. A rejection raises the event "unauthenticated". */
 function signIn() {
   parametersLifetime.abort();
-  const {signal} = parametersLifetime = new AbortController();
+  parametersLifetime = new AbortController();
+  const {signal} = parametersLifetime;
   poll(async () => {
     setToken(await get('v1/token', {}, signal));
     route();

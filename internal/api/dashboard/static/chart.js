@@ -122,7 +122,9 @@ function yRange(min, max) {
 function stack(series) {
   const above = [], below = [];
   return series.map(values => values.map((value, i) => {
+    if (!value) return null;
     const totals = value < 0 ? below : above;
-    return value ? totals[i] = (totals[i] ?? 0) + value : null;
+    totals[i] = (totals[i] ?? 0) + value;
+    return totals[i];
   }));
 }

@@ -8,7 +8,7 @@ import {
   NONE, formatClock, formatCompact, formatDuration, formatInteger, formatLatency, formatRate, plural, printable,
 } from './format.js';
 import {now, poll} from './poll.js';
-import {NodeRates} from './rates.js';
+import {NodeRates, nodeTotals} from './rates.js';
 
 const HISTORY_MS = 300_000;
 const MIN_HISTORY_MS = 60_000;
@@ -22,19 +22,21 @@ const STATES = {
 };
 const STORES = {raft: 'Raft', cassandra: 'Cassandra', bigtable: 'Bigtable'};
 
+/** Returns the mean latency of a node's totals or rates. */
+function meanMs({busyMicroseconds, roundTrips}) {
+  return roundTrips ? Number(busyMicroseconds) / Number(roundTrips) / 1000 : null;
+}
+
 /** Each metric is computed from a result of NodeRates.get. */
 const METRICS = [
   {id: 'requests', title: 'Requests per second', value: r => r.requests, format: formatRate, tick: formatCompact},
   {id: 'errors', title: 'Errors per second', value: r => r.errors, format: formatRate, tick: formatCompact},
-  {
-    id: 'latency', title: 'Mean latency', value: r => r.roundTrips ? r.busyMs / r.roundTrips : null,
-    format: formatLatency, tick: formatLatency,
-  },
+  {id: 'latency', title: 'Mean latency', value: meanMs, format: formatLatency, tick: formatLatency},
 ];
 
-const valueOf = (metric, rates) => rates ? metric.value(rates) : null;
+const metricValue = (metric, rates) => rates ? metric.value(rates) : null;
 
-export function mountCluster(token, signal) {
+export function mountCluster(_token, signal) {
   const charts = METRICS.map(metric => new Chart($(`${metric.id}-chart`), signal));
   const traffic = new Map(); // by node name: {counters, rates}
   let history = []; // [{time, rates}], with a Map from node names to their rates
@@ -55,7 +57,7 @@ export function mountCluster(token, signal) {
     }));
     history = extend(history, {time: Date.now(), rates: new Map(nodes.map(node => [node.name, ratesOf(node)]))});
     showNodes();
-    METRICS.forEach((metric, i) => charts[i].draw(chartData(metric, nodes, history)));
+    for (const [i, metric] of METRICS.entries()) charts[i].draw(chartData(metric, nodes, history));
   }
 
   // The node counters have their own loop. Reading them needs a quorum, and the health must stay current without one.
@@ -105,7 +107,7 @@ function showTotals(nodes, rates) {
   // The sum over only some of the live nodes would understate the traffic.
   const total = rates.length && rates.length === alive &&
     Object.fromEntries(Object.keys(rates[0]).map(key => [key, rates.reduce((sum, r) => sum + r[key], 0)]));
-  for (const metric of METRICS) setText($(`total-${metric.id}`), metric.format(valueOf(metric, total)));
+  for (const metric of METRICS) setText($(`total-${metric.id}`), metric.format(metricValue(metric, total)));
 }
 
 function nodeRow(node, index, counters, rates) {
@@ -118,10 +120,16 @@ function nodeRow(node, index, counters, rates) {
     node.role[0].toUpperCase() + node.role.slice(1),
     {text: printable(node.http ?? NONE), className: 'muted'},
     node.role === 'member' ? formatInteger(node.shards?.length ?? 0) : lag,
-    ...METRICS.map(metric => metric.format(valueOf(metric, rates))),
+    ...METRICS.map(metric => metric.format(metricValue(metric, rates))),
     counters?.starts ? formatInteger(BigInt(counters.starts) - 1n) : NONE,
-    counters ? formatInteger(counters.requests ?? 0) : NONE,
+    ...lifetimeCells(counters),
   ];
+}
+
+function lifetimeCells(counters) {
+  if (!counters) return [NONE, NONE, NONE];
+  const totals = nodeTotals(counters);
+  return [formatInteger(totals.requests), formatInteger(totals.errors), formatLatency(meanMs(totals))];
 }
 
 /** Returns the recent history with a new point. An empty point breaks the lines across a time without samples. */
@@ -135,7 +143,7 @@ function extend(history, point) {
 function chartData(metric, nodes, history) {
   const x = history.map(point => point.time);
   const series = nodes.map((node, color) => ({
-    label: printable(node.name), color, values: history.map(point => valueOf(metric, point.rates.get(node.name))),
+    label: printable(node.name), color, values: history.map(point => metricValue(metric, point.rates.get(node.name))),
   }));
   return {
     description: `${metric.title} of each node over time. The table of nodes has the current values.`,

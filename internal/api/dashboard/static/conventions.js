@@ -1,20 +1,62 @@
-// The conventions for HTTP server metrics, and the choice between them if a service sends several.
+// The conventions for request metrics, and the choice between them if a service sends several.
 //
 // Two metrics of a service can describe the same requests, as with OTEL_SEMCONV_STABILITY_OPT_IN=http/dup. They can also
 // describe different requests, as during an upgrade. Each period therefore counts only one metric, and is marked as
 // disputed if another metric has different counts.
 
-// Some libraries combine the name of one OpenTelemetry convention with the unit or the status label of the other.
+import {printable} from './format.js';
+
+/** The names of gRPC's status codes, by number. See https://grpc.io/docs/guides/status-codes/. */
+const GRPC_CODES = [
+  'OK', 'CANCELLED', 'UNKNOWN', 'INVALID_ARGUMENT', 'DEADLINE_EXCEEDED', 'NOT_FOUND',
+  'ALREADY_EXISTS', 'PERMISSION_DENIED', 'RESOURCE_EXHAUSTED', 'FAILED_PRECONDITION', 'ABORTED',
+  'OUT_OF_RANGE', 'UNIMPLEMENTED', 'INTERNAL', 'UNAVAILABLE', 'DATA_LOSS', 'UNAUTHENTICATED',
+];
+
+/** The codes that OpenTelemetry's conventions attribute to the server, like HTTP's 5xx. */
+const GRPC_ERRORS = ['UNKNOWN', 'DEADLINE_EXCEEDED', 'UNIMPLEMENTED', 'INTERNAL', 'UNAVAILABLE', 'DATA_LOSS'];
+
+/** Libraries spell a code as NOT_FOUND, NotFound or not_found, and CANCELLED also with one L. */
+const foldSpelling = name => name.replaceAll('_', '').toUpperCase().replace('CANCELED', 'CANCELLED');
+const GRPC_NAMES = new Map(GRPC_CODES.map(name => [foldSpelling(name), name]));
+
+// The protocols. parseStatus returns the usual form of a status, or undefined if it is not valid.
+const HTTP = {
+  id: 'http',
+  parseStatus: text => /^[1-9]\d\d$/.test(text) ? text : undefined,
+  isError: status => status.startsWith('5'),
+  formatRoute: (method, route) => [method, route || '(no route)'].filter(Boolean).join(' '),
+};
+const GRPC = {
+  id: 'grpc',
+  parseStatus: text => /^\d\d?$/.test(text) ? GRPC_CODES[Number(text)] : GRPC_NAMES.get(foldSpelling(text)),
+  isError: status => GRPC_ERRORS.includes(status),
+  formatRoute: (method, service) => [service, method || '(no method)'].filter(Boolean).join('/'),
+};
+
+// Some libraries combine the name of one OpenTelemetry convention with the unit or the labels of the other.
 const OTEL = {
-  name: 'http.server.request.duration',
-  statuses: ['http_response_status_code', 'http_status_code'], error: 'error_type', routes: ['http_route'],
+  name: 'http.server.request.duration', protocol: HTTP,
+  statuses: ['http_response_status_code', 'http_status_code'], error: 'error_type',
+  methods: ['http_request_method', 'http_method'], routes: ['http_route'],
 };
 const OLDER_OTEL = {...OTEL, name: 'http.server.duration', routes: ['http_route', 'http_target']};
-const MICROMETER = {name: 'http.server.requests', statuses: ['status'], error: 'exception', routes: ['uri']};
+const MICROMETER = {
+  name: 'http.server.requests', protocol: HTTP,
+  statuses: ['status'], error: 'exception',
+  methods: ['method'], routes: ['uri'],
+};
+const RPC = {
+  name: 'rpc.server.call.duration', protocol: GRPC,
+  statuses: ['rpc_response_status_code', 'rpc_grpc_status_code'], error: 'error_type',
+  methods: ['rpc_method'], routes: ['rpc_service'],
+};
+const OLDER_RPC = {...RPC, name: 'rpc.server.duration'};
 
 /**
  * The conventions, in order of preference. name is the sender's name for the histogram, and metric is Quipu's. unitMs is
- * the unit of its sum. The other fields are label names. In a list of them, the first that has a value applies.
+ * the unit of its sum. statuses, error, methods and routes are label names. In a list of them,
+ * the first that has a value applies. The server has the same metrics in metering/convention.go.
  */
 export const CONVENTIONS = [
   {...OTEL, metric: 'http_server_request_duration_seconds', unitMs: 1000n},
@@ -23,28 +65,65 @@ export const CONVENTIONS = [
   {...OLDER_OTEL, metric: 'http_server_duration_seconds', unitMs: 1000n},
   {...MICROMETER, metric: 'http_server_requests_milliseconds', unitMs: 1n},
   {...MICROMETER, metric: 'http_server_requests_seconds', unitMs: 1000n},
+  {...RPC, metric: 'rpc_server_call_duration_seconds', unitMs: 1000n},
+  {...RPC, metric: 'rpc_server_call_duration_milliseconds', unitMs: 1n},
+  {...OLDER_RPC, metric: 'rpc_server_duration_milliseconds', unitMs: 1n},
+  {...OLDER_RPC, metric: 'rpc_server_duration_seconds', unitMs: 1000n},
 ];
 
-export const firstLabel = (names, labels) => names.map(name => labels[name]).find(Boolean) ?? '';
+/** Identifies a service. A job that serves both protocols is two services. */
+export const serviceID = (protocolID, job) => `${protocolID}:${job}`;
 
-/** Returns {status, failed} for a series. Without an HTTP status, status is the type of the error, or empty. */
-export function outcomeOf(convention, labels) {
-  const status = firstLabel(convention.statuses, labels);
-  if (/^[1-9]\d\d$/.test(status)) return {status, failed: status.startsWith('5')};
-  const error = labels[convention.error] ?? 'none';
-  const failed = error.toLowerCase() !== 'none'; // Micrometer always sets the label
-  return {status: failed ? error : '', failed};
+export function parseServiceID(id) {
+  const colon = id.indexOf(':');
+  return {protocolID: id.slice(0, colon), job: id.slice(colon + 1)};
+}
+
+export function serviceLabel(id) {
+  const {protocolID, job} = parseServiceID(id);
+  return (printable(job) || '(no service name)') + (protocolID === GRPC.id ? ' (gRPC)' : '');
+}
+
+/** Returns the route of a series with its method, such as "GET /cart" or "shop.Cart/Add". */
+export function routeOf({protocol, methods, routes}, labels) {
+  if (labels.otel_metric_overflow) return '(over the series limit)';
+  const first = names => names.map(name => labels[name]).find(Boolean);
+  return protocol.formatRoute(first(methods), first(routes));
+}
+
+/**
+ * Returns {status, outcome} for a series. outcome is "success", "error" or "unknown". Without a valid
+ * status code, status is the type of the error, or empty.
+ */
+export function outcomeOf({protocol, statuses, error}, labels) {
+  const status = statuses.map(name => protocol.parseStatus(labels[name] ?? '')).find(Boolean);
+  if (status) return {status, outcome: protocol.isError(status) ? 'error' : 'success'};
+  const type = labels[error] ?? 'none'; // Micrometer always sets the label
+  if (type.toLowerCase() === 'none') return {status: '', outcome: 'unknown'};
+  return {status: type, outcome: 'error'};
+}
+
+/** Returns the tally of a series with the given count. */
+export function tallyOf(convention, labels, requests) {
+  const {outcome} = outcomeOf(convention, labels);
+  return {
+    requests,
+    errors: outcome === 'error' ? requests : 0n,
+    unknown: outcome === 'unknown' ? requests : 0n,
+    overflowed: labels.otel_metric_overflow ? requests : 0n,
+  };
 }
 
 /**
  * Adds up tallies. A tally has any of these exact values (see parseValue):
  *
  *   requests, errors  the number of requests, and of those that failed
- *   overflowed        the number of requests that lost their labels to a series limit
+ *   unknown           the number of requests with neither a status nor an error
+ *   overflowed        the number of requests that lost labels to a series limit
  *   timed, ms         the number of requests whose duration is known, and the sum of these durations
  */
 export function total(tallies) {
-  const sum = {requests: 0n, errors: 0n, overflowed: 0n, timed: 0n, ms: 0n};
+  const sum = {requests: 0n, errors: 0n, unknown: 0n, overflowed: 0n, timed: 0n, ms: 0n};
   for (const field of Object.keys(sum)) {
     for (const tally of tallies) sum[field] += tally[field] ?? 0n;
   }
@@ -54,13 +133,16 @@ export function total(tallies) {
 /** Returns arrays of the items that have the same key, in order of first appearance. */
 export const groups = (items, keyOf) => [...Map.groupBy(items, keyOf).values()];
 
-// A reading is what one convention says about one service in one period: a tally with {service, convention, start, end}.
-// The following functions take the readings of one service.
+// A reading is what one convention says about one service in one period: a tally with
+// {service, job, convention, start, end}. The following functions take the readings of one service.
+
+export const byPreference = (a, b) => CONVENTIONS.indexOf(a.convention) - CONVENTIONS.indexOf(b.convention);
+
+export const conventionNames = readings => [...new Set(readings.map(reading => reading.convention.name))];
 
 /** Returns an array of readings for each period, in order of time and then of preference. */
 function byPeriod(readings) {
-  const rank = reading => CONVENTIONS.indexOf(reading.convention);
-  const sorted = readings.toSorted((a, b) => Date.parse(a.start) - Date.parse(b.start) || rank(a) - rank(b));
+  const sorted = readings.toSorted((a, b) => Date.parse(a.start) - Date.parse(b.start) || byPreference(a, b));
   return groups(sorted, reading => reading.start);
 }
 

@@ -15,7 +15,7 @@ export function setText(node, text) {
 export function setChildren(parent, items, create, update) {
   while (parent.children.length > items.length) parent.lastElementChild.remove();
   const children = [...parent.children];
-  items.forEach((item, i) => update(children[i] ?? parent.appendChild(create(i)), item, i));
+  for (const [i, item] of items.entries()) update(children[i] ?? parent.appendChild(create(i)), item, i);
 }
 
 /**

@@ -20,7 +20,10 @@ export class Pager {
     for (const id of BUTTONS) {
       $(id).addEventListener('click', () => this.#targets[id] !== undefined && navigate({cursor: this.#targets[id]}));
     }
-    onTyping($('prefix'), () => navigate({prefix: this.#typed = $('prefix').value, cursor: ''}, {replace: true}));
+    onTyping($('prefix'), () => {
+      this.#typed = $('prefix').value;
+      navigate({prefix: this.#typed, cursor: ''}, {replace: true});
+    });
   }
 
   /**

@@ -33,8 +33,13 @@ export function reportProblem(source, problem) {
  *   live     the last refresh succeeded
  *   stale    the last refresh failed temporarily, or the current one is slow
  *   failed   there is nothing valid to show
+ *
+ * After a refresh, it waits for intervalMs, or for pauseAfter(durationMs) if that is longer. Expensive
+ * queries are thus repeated less often.
  */
-export async function poll(refresh, {signal, regions = [], intervalMs = INTERVAL_MS, once = false}) {
+export async function poll(refresh, {
+  signal, regions = [], once = false, intervalMs = INTERVAL_MS, pauseAfter = ms => Math.min(ms, SLOW_MS),
+}) {
   const source = Symbol();
   let updated;
   const setState = (state, problem) => {
@@ -53,7 +58,7 @@ export async function poll(refresh, {signal, regions = [], intervalMs = INTERVAL
       updated = Date.now();
       setState('live');
       if (once) return;
-      delayMs = Math.max(intervalMs, Math.min(now() - start, SLOW_MS)); // repeat expensive queries less often
+      delayMs = Math.max(intervalMs, pauseAfter(now() - start));
     } catch (error) {
       if (signal.aborted) return;
       const retrying = error instanceof APIError && error.temporary;

@@ -37,6 +37,7 @@ export function showReport(chart, report, {subject, by, wholeRange, shortened}) 
   const values = report.rows.map(row => parseValue(row.value));
   const places = commonPlaces(values);
   setText($('summary-label'), additive ? 'Total' : by ? 'Peak of one group' : 'Peak');
+  // biome-ignore lint/complexity/useMathMinMax: Math.max does not accept a BigInt
   setText($('summary'), formatValue(additive ? sum(values) : values.reduce((a, b) => a > b ? a : b), places));
 
   setChildren($('legend'), by ? series : [], () => element('li', ''), (item, {label, color}) => {

@@ -1,167 +1,158 @@
 // Shows the traffic of all services, or of one, as totals, charts and tables.
 
 import {Chart} from './chart.js';
-import {groups, total} from './conventions.js';
-import {$, element, linkCell, setChildren, setRows, setText} from './dom.js';
-import {NONE, approximate, formatCompact, formatLatency, formatPercent, formatRate, formatValue, plural, printable} from './format.js';
+import {conventionNames, groups, serviceLabel, total} from './conventions.js';
+import {$, element, linkCell, setChildren, setText} from './dom.js';
+import {
+  approximate, formatCompact, formatLatency, formatPercent, formatRate, formatValue, plural, printable,
+} from './format.js';
+import {CHART_MINUTES, MINUTE_MS, RATE_MINUTES, minuteOf, totalRate} from './minutes.js';
 import {STEPS, dateOf, periodsOf} from './periods.js';
+import {isUncertain, warningsOf} from './servicewarnings.js';
+import {SortableTable} from './sortable.js';
 
 const MAX_TABLE_NAMES = 200; // of routes, and of hosts
-const MAX_DISPUTES = 3;
+const OUTCOME_CLASSES = {success: '', error: 'bad', unknown: 'warning'};
 
-export const serviceLabel = name => printable(name) || '(no service name)';
-
-const errorRate = ({requests, errors}) => requests ? Number(errors) / Number(requests) : null;
+const shareOf = (tally, field) => tally.requests ? Number(tally[field]) / Number(tally.requests) : null;
 const meanMs = ({timed, ms}) => timed && ms ? Number(ms) / Number(timed) : null;
-const isDisputed = reading => reading.disputedBy.length > 0 || reading.mayRepeat;
 
-/** The charts. value(tally) is the height of a period, and text(tally) is its tooltip. */
+const shareSeries = (field, label, color) => ({
+  label, color,
+  value: tally => shareOf(tally, field),
+  text: tally => `${formatPercent(shareOf(tally, field))} (${formatValue(tally[field])})`,
+});
+
+/** The charts. In each series, value(tally) is the height of a period, and text(tally) is its tooltip. */
 const CHARTS = [
   {
-    id: 'requests-chart', label: 'Requests', color: 0, bars: true, formatY: formatCompact,
-    value: tally => approximate(tally.requests), text: tally => formatValue(tally.requests),
+    id: 'requests-chart', bars: true, formatY: formatCompact,
+    series: [{
+      label: 'Requests', color: 0,
+      value: tally => approximate(tally.requests), text: tally => formatValue(tally.requests),
+    }],
   },
   {
-    id: 'errors-chart', label: 'Error rate', color: 3, bars: true, formatY: formatPercent,
-    value: errorRate, text: tally => `${formatPercent(errorRate(tally))} (${formatValue(tally.errors)})`,
+    id: 'errors-chart', bars: true, formatY: formatPercent,
+    series: [shareSeries('errors', 'Error rate', 3), shareSeries('unknown', 'No status', 1)],
   },
   {
-    id: 'latency-chart', label: 'Mean latency', color: 2, bars: false, formatY: formatLatency,
-    value: meanMs, text: tally => formatLatency(meanMs(tally)),
+    id: 'latency-chart', bars: false, formatY: formatLatency,
+    series: [{label: 'Mean latency', color: 2, value: meanMs, text: tally => formatLatency(meanMs(tally))}],
   },
 ];
 
 export class ServiceReport {
   #charts;
-  #services = []; // the services on the page, as {name, cells}
+  #services = new SortableTable($('services'));
+  #routes = new SortableTable($('routes'));
+  #hosts = new SortableTable($('hosts'));
 
   constructor(signal) {
     this.#charts = CHARTS.map(({id}) => new Chart($(id), signal));
   }
 
   /**
-   * Shows a result of Traffic.history, for one service with its breakdown, or for all if service is null. hrefOf(name) is
-   * the link to a service. A call of showRates completes the page.
+   * Shows a result of Traffic.report: one of its services with its breakdown, or all if service is
+   * undefined. byMinute selects charts of the last hour. hrefOf(id) is the link to a service.
    */
-  show(history, {service, breakdown, hrefOf}) {
-    const names = [...history.services.keys()].filter(name => service === null || name === service);
-    this.#services = names.sort((a, b) => a.localeCompare(b, 'en')).map(name => {
-      const own = history.services.get(name);
-      const link = {...linkCell(serviceLabel(name), hrefOf(name)), className: own.some(isDisputed) ? 'disputed' : ''};
-      return {name, cells: [link, ...tallyCells(total(own))]};
-    });
-    $('service-list').hidden = service !== null;
-
-    const readings = names.flatMap(name => history.services.get(name));
-    const periods = totalsByPeriod(history, readings);
-    showTotals(total(readings));
-    showWarnings(history, readings);
-    showRoutes(breakdown);
-    showHosts(breakdown);
-    this.#drawCharts(history.step, periods);
+  show(report, {service, breakdown, byMinute, hrefOf}) {
+    const services = service ? [service] : report.services.toSorted(byUrgency);
+    const readings = services.flatMap(({history}) => history);
+    const periods = totalsByPeriod(report, readings);
     setText($('report-range'), [
-      `Since ${periods[0].label}` + (history.shortened ? `, because earlier ${history.step}s have expired` : ''),
-      history.timeZone,
-      ...service === null ? [] : conventionNames(readings),
+      `Since ${periods[0].label}` + (report.shortened ? `, because earlier ${report.step}s have expired` : ''),
+      report.timeZone,
+      ...service ? conventionNames(readings) : [],
+      ...services.some(({current}) => current.hasSeveral) ? ['Minutes count one metric per service'] : [],
       ...describeDuplicates(readings),
     ].join(' · '));
+    const warnings = warningsOf(readings, report.services.flatMap(({history}) => history));
+    setChildren($('warnings'), warnings, () => element('p', 'uncertain'), setText);
+    showTotals(total(readings), services.map(({current}) => current));
+
+    $('service-list').hidden = Boolean(service);
+    this.#services.setRows(services.map(own => serviceRow(own, hrefOf(own.id))));
+    $('route-list').hidden = !breakdown.length;
+    this.#routes.setRows(busiest(breakdown, 'route').flatMap(routeRows));
+    $('host-list').hidden = !breakdown.some(tally => tally.host);
+    this.#hosts.setRows(busiest(breakdown, 'host').map(hostRow));
+
+    if (byMinute) {
+      this.#drawCharts('minute', totalsByMinute(report, services.flatMap(({current}) => current.minutes)));
+    } else {
+      this.#drawCharts(report.step, periods);
+    }
   }
 
-  /** Shows the current values of a ServiceRates. */
-  showRates(rates) {
-    const [requests, errors] = rateTexts(rates.get(this.#services.map(({name}) => name)));
-    setText($('current-requests'), requests);
-    setText($('current-errors'), errors);
-    setRows($('services'), this.#services.map(({name, cells}) => [...cells, ...rateTexts(rates.get([name]))]));
-  }
-
+  /** Draws periods, which are tallies with {x, label, tick}. Their x values are consecutive integers. */
   #drawCharts(step, periods) {
     setText($('requests-title'), `Requests per ${step}`);
-    const tick = step === 'hour' ? label => label.slice(11, 16) : STEPS.get(step).tick;
-    CHARTS.forEach(({label, color, bars, formatY, value, text}, index) => this.#charts[index].draw({
-      description: `${label} per ${step}`,
-      x: periods.map((_, i) => i), xRange: [-0.5, periods.length - 0.5], xSteps: [1, 2, 3, 4, 6, 8, 10, 12, 15, 30],
-      series: [{label, color, values: periods.map(value)}],
-      bars, formatY,
-      formatX: i => periods[i] ? tick(periods[i].label) : '',
-      describe: i => ({title: periods[i].label, values: [text(periods[i])]}),
-    }));
+    $('unknown-legend').hidden = !periods.some(period => period.unknown);
+    const x = periods.map(period => period.x);
+    for (const [index, {series, bars, formatY}] of CHARTS.entries()) {
+      this.#charts[index].draw({
+        description: `${series[0].label} per ${step}`,
+        x, xRange: [x[0] - 0.5, x.at(-1) + 0.5], xSteps: [1, 2, 3, 4, 6, 8, 10, 12, 15, 20, 30],
+        series: series.map(({label, color, value}) => ({label, color, values: periods.map(value)})),
+        bars, formatY,
+        formatX: value => periods[value - x[0]]?.tick ?? '',
+        describe: i => ({title: periods[i].label, values: series.map(({text}) => text(periods[i]))}),
+      });
+    }
   }
 }
 
-/** Returns a tally with a label for each period of the range. A day can consist of hourly readings. */
-function totalsByPeriod(history, readings) {
+/**
+ * Orders services for an incident: the failing ones, then those with recent requests that may have
+ * failed, each by their share. The others follow by name, so that their rows do not move.
+ */
+export function byUrgency(a, b) {
+  const failed = ({current}) => current.failing ? shareOf(current.recent, 'errors') : 0;
+  const unknown = ({current}) => shareOf(current.recent, 'unknown') ?? 0;
+  return failed(b) - failed(a) || unknown(b) - unknown(a) ||
+    serviceLabel(a.id).localeCompare(serviceLabel(b.id), 'en');
+}
+
+/** Returns the periods of the report's range, for a chart. A day can consist of hourly readings. */
+function totalsByPeriod(report, readings) {
   const sorted = readings.toSorted((a, b) => Date.parse(a.start) - Date.parse(b.start));
-  const byStart = Map.groupBy(sorted, ({start}) => history.step === 'day' ? dateOf(start) : start);
+  const byStart = Map.groupBy(sorted, ({start}) => report.step === 'day' ? dateOf(start) : start);
   const rows = [...byStart.keys()].map(start => ({start}));
-  return periodsOf({...history, rows}, true).map(({label, start}) => ({label, ...total(byStart.get(start) ?? [])}));
+  const tickOf = report.step === 'hour' ? label => label.slice(11, 16) : STEPS.get(report.step).tick;
+  return periodsOf({...report, rows}, true).map(({label, start}, x) =>
+    ({x, label, tick: tickOf(label), ...total(byStart.get(start) ?? [])}));
 }
 
-function showTotals(tally) {
-  const cells = tallyCells(tally);
-  ['total-requests', 'total-errors', 'total-error-rate', 'total-latency'].forEach((id, i) => setText($(id), cells[i].text));
-}
-
-function tallyCells(tally) {
-  return [
-    {text: formatValue(tally.requests)},
-    {text: formatValue(tally.errors), className: tally.errors ? '' : 'muted'},
-    {text: formatPercent(errorRate(tally)), className: tally.errors ? '' : 'muted'},
-    {text: formatLatency(meanMs(tally))},
-  ];
-}
-
-function rateTexts({requests, errors, partial}) {
-  return [requests, errors].map(rate => {
-    if (!partial) return formatRate(rate);
-    return rate ? `≥ ${formatRate(rate)}` : NONE;
+/** Returns the minutes of the last hour, for a chart. */
+function totalsByMinute({now, timeZone}, readings) {
+  const byMinute = Map.groupBy(readings, ({start}) => minuteOf(start));
+  const clock = new Intl.DateTimeFormat('en-GB', {timeZone, timeStyle: 'short'});
+  const current = minuteOf(now);
+  return Array.from({length: CHART_MINUTES}, (_, i) => {
+    const x = current + 1 - CHART_MINUTES + i;
+    const tick = clock.format(x * MINUTE_MS);
+    return {x, tick, label: x === current ? `${tick}, so far` : tick, ...total(byMinute.get(x) ?? [])};
   });
 }
 
-const conventionNames = readings => [...new Set(readings.map(reading => reading.convention.name))];
+/** Shows the tiles. states holds the result of currentState for each service. */
+function showTotals(tally, states) {
+  const ids = ['total-requests', 'total-errors', 'total-error-rate', 'total-latency'];
+  for (const [i, {text}] of tallyCells(tally).entries()) setText($(ids[i]), text);
+  const rate = totalRate(states.map(state => state.rate));
+  setText($('current-requests'), formatRate(rate?.requests));
+  setText($('current-errors'), formatRate(rate?.errors));
+  $('current-errors').className = rate?.errors && states.some(state => state.failing) ? 'failing' : '';
+  for (const label of document.querySelectorAll('.rate-window')) {
+    setText(label, rate ? `${rate.minutes} min mean` : 'needs a minute');
+  }
+}
 
 /** Returns a remark if equal counts were taken to be the same requests. They could also be equal by chance. */
 function describeDuplicates(readings) {
   const {requests} = total(readings.filter(reading => reading.duplicated));
   return requests ? [`Counted once, although several metrics report them: ${formatValue(requests)} of the requests`] : [];
-}
-
-/** Says why the numbers of the readings may be wrong. */
-function showWarnings(history, readings) {
-  const disputes = groups(readings.filter(isDisputed), reading => reading.service);
-  const warnings = disputes.slice(0, MAX_DISPUTES).map(describeDispute);
-  if (disputes.length > MAX_DISPUTES) {
-    warnings.push(`The same applies to ${plural(disputes.length - MAX_DISPUTES, 'other marked service')}.`);
-  }
-  // Quipu's overflow series has no service name, so its requests can belong to any service.
-  const {overflowed} = total(new Set([...readings, ...history.services.get('') ?? []]));
-  if (overflowed) {
-    warnings.push(`A series limit removed the labels from ${formatValue(overflowed)} of the tenant’s requests, ` +
-      'so the requests and errors of a service can be too low. Check --otlp-max-series and the SDK’s cardinality limit.');
-  }
-  setChildren($('warnings'), warnings, () => element('p', 'disputed'), setText);
-}
-
-/** Explains the disputed readings of one service. */
-function describeDispute(readings) {
-  const describe = some => {
-    const {requests, errors} = total(some);
-    return `${formatValue(requests)} (${formatValue(errors)} failed) from ${conventionNames(some).join(' and ')}`;
-  };
-  const sentences = [`The counts of ${serviceLabel(readings[0].service)} are uncertain.`];
-  const counted = readings.filter(reading => reading.disputedBy.length);
-  if (counted.length) {
-    const omitted = counted.flatMap(reading => reading.disputedBy);
-    sentences.push(
-      `Its metrics disagree in ${plural(counted.length, 'period')}, last on ${dateOf(counted.at(-1).start)}.`,
-      `Of the requests in that time, the page counts ${describe(counted)}.`,
-      `It omits ${describe(omitted)}, which may be the same requests.`);
-  }
-  const repeated = readings.filter(reading => reading.mayRepeat);
-  if (repeated.length) {
-    sentences.push(`Its requests include ${describe(repeated)}, which another metric may have reported one period earlier.`);
-  }
-  return sentences.join(' ');
 }
 
 /** Groups tallies by the field "route" or "host". It returns [{label, tallies}], busiest first, and merges the remainder. */
@@ -175,24 +166,58 @@ function busiest(breakdown, field) {
   return all;
 }
 
-function showRoutes(breakdown) {
-  $('route-list').hidden = !breakdown.length;
-  setRows($('routes'), busiest(breakdown, 'route').flatMap(({label, tallies}) => {
-    const sorted = tallies.toSorted((a, b) => a.status.localeCompare(b.status, 'en'));
-    return groups(sorted, tally => tally.status).map((group, i) => {
-      const {status, failed} = group[0];
-      const tally = total(group);
-      return [
-        {text: label, className: i > 0 ? 'muted' : ''},
-        {text: printable(status) || NONE, className: failed ? 'bad' : ''},
-        formatValue(tally.requests),
-        formatLatency(meanMs(tally)),
-      ];
-    });
-  }));
+// The following functions return rows and cells for a SortableTable.
+
+function serviceRow({id, history, current}, href) {
+  const label = serviceLabel(id);
+  const errorRateNow = errorRateCell(current.recent);
+  if (current.failing) errorRateNow.className = 'failing';
+  return [
+    {...linkCell(label, href), sortKey: label, className: history.some(isUncertain) ? 'uncertain' : ''},
+    ...tallyCells(total(history)),
+    rateCell(current.rate, 'requests'),
+    rateCell(current.rate, 'errors'),
+    errorRateNow,
+  ];
 }
 
-function showHosts(breakdown) {
-  $('host-list').hidden = !breakdown.some(tally => tally.host);
-  setRows($('hosts'), busiest(breakdown, 'host').map(({label, tallies}) => [label, ...tallyCells(total(tallies))]));
+/** Returns one row for each status of a route. */
+function routeRows({label, tallies}) {
+  const sorted = tallies.toSorted((a, b) => a.status.localeCompare(b.status, 'en'));
+  return groups(sorted, ({status, outcome}) => `${outcome} ${status}`).map(group => {
+    const {status, outcome} = group[0];
+    const tally = total(group);
+    return [
+      textCell(label),
+      {...textCell(printable(status) || '(no status)'), className: OUTCOME_CLASSES[outcome]},
+      countCell(tally.requests),
+      latencyCell(tally),
+    ];
+  });
+}
+
+const hostRow = ({label, tallies}) => [textCell(label), ...tallyCells(total(tallies))];
+
+function tallyCells(tally) {
+  const errors = {...countCell(tally.errors), className: tally.errors ? '' : 'muted'};
+  return [countCell(tally.requests), errors, errorRateCell(tally), latencyCell(tally)];
+}
+
+const textCell = text => ({text, sortKey: text});
+const countCell = count => ({text: formatValue(count), sortKey: count});
+const latencyCell = tally => ({text: formatLatency(meanMs(tally)), sortKey: meanMs(tally)});
+
+/** Requests without a status may have failed, so they turn the rate into a range, such as "2–12%". */
+export function errorRateCell(tally) {
+  const low = shareOf(tally, 'errors');
+  const text = formatPercent(low);
+  if (!tally.unknown) return {text, sortKey: low, className: tally.errors ? '' : 'muted'};
+  const high = low + shareOf(tally, 'unknown');
+  return {text: `${text.replace('%', '')}–${formatPercent(high)}`, sortKey: high, className: 'warning'};
+}
+
+function rateCell(rate, field) {
+  const value = rate ? rate[field] : null;
+  const window = rate && rate.minutes < RATE_MINUTES ? ` (${rate.minutes} min)` : '';
+  return {text: formatRate(value) + window, sortKey: value, className: value ? '' : 'muted'};
 }

@@ -1,12 +1,11 @@
-// The services view: its controls, and the decision what to read in each refresh.
+// The services view: its controls, its refreshes and its empty state.
 
 import {secret, shellURL} from './api.js';
-import {total} from './conventions.js';
+import {parseServiceID, serviceID, serviceLabel} from './conventions.js';
 import {$, setEmpty, setText} from './dom.js';
 import {withTenant} from './picker.js';
-import {now, poll} from './poll.js';
-import {ServiceRates} from './rates.js';
-import {ServiceReport, serviceLabel} from './servicereport.js';
+import {poll} from './poll.js';
+import {ServiceReport} from './servicereport.js';
 import {fragment, navigate} from './state.js';
 import {Traffic} from './traffic.js';
 
@@ -19,58 +18,56 @@ const RANGES = new Map([
 ]);
 const DEFAULT_RANGE = '24h';
 
-// Each refresh reads the recent counts. The history of the range costs much more. It is read again if those counts have
-// changed, after a pause of PAUSE_FACTOR times its last duration, and in any case after MAX_AGE_MS.
 const REFRESH_MS = 3000;
-const PAUSE_FACTOR = 10;
-const MAX_AGE_MS = 30_000;
+
+/** A refresh reads every series of the range, and during an incident many people have the page open. */
+const pauseAfter = durationMs => Math.min(10 * durationMs, 20_000);
 
 export function mountServices(token, viewSignal) {
-  const report = new ServiceReport(viewSignal);
-  let rates, tenantOfRates; // rates take time to measure, so they outlast a change of the range or the service
-  $('range').addEventListener('change', () => navigate({range: $('range').value}));
+  const view = new ServiceReport(viewSignal);
+  $('range').addEventListener('change', () => navigate({range: $('range').value, charts: ''}));
+  $('charts').addEventListener('change', () => navigate({charts: $('charts').value}));
 
-  return withTenant(token, viewSignal, {service: '', unnamed: ''}, (parameters, signal) => {
+  return withTenant(token, viewSignal, serviceParameters(null), (parameters, signal) => {
     const {tenant} = parameters;
     const range = RANGES.has(parameters.range) ? parameters.range : DEFAULT_RANGE;
-    // service is null for the list. The fragment omits empty values, so the empty name has its own parameter.
-    const service = parameters.unnamed ? '' : parameters.service || null;
-    const hrefOf = name => fragment('services', {...parameters, service: name, unnamed: name === ''});
-    if (tenant !== tenantOfRates) {
-      tenantOfRates = tenant;
-      rates = new ServiceRates();
-    }
+    const byMinute = chartsByMinute(parameters);
+    const selected = selectedService(parameters);
+    const hrefOf = id => fragment('services', {...parameters, ...serviceParameters(id)});
     $('range').value = range;
-    $('all-services').hidden = service === null;
+    $('charts').value = byMinute ? 'minutes' : 'range';
+    $('all-services').hidden = selected === null;
     $('all-services').href = hrefOf(null);
-    setText($('service-name'), service === null ? 'Services' : serviceLabel(service));
+    setText($('service-name'), selected === null ? 'Services' : serviceLabel(selected));
 
-    let loaded = null;
     poll(async () => {
       const traffic = await Traffic.open(tenant, signal);
-      const recent = await traffic.recent();
-      rates.add(recent, now());
-      const version = total(recent).requests;
-      if (isDue(loaded, version)) {
-        const start = now();
-        const history = await traffic.history(RANGES.get(range));
-        const readings = history.services.get(service);
-        const breakdown = readings ? await traffic.breakdown(readings) : [];
-        loaded = {version, time: now(), durationMs: now() - start};
-        const found = service === null ? history.services.size > 0 : Boolean(readings);
-        $('report').hidden = !found;
-        setEmpty(found ? null : emptyMessage(tenant, service, traffic.conventions.length > 0));
-        report.show(history, {service, breakdown, hrefOf});
-      }
-      report.showRates(rates);
-    }, {signal, regions: [$('results')], intervalMs: REFRESH_MS});
+      const report = await traffic.report(RANGES.get(range));
+      const service = report.services.find(({id}) => id === selected);
+      const breakdown = service ? await traffic.breakdown(service.history) : [];
+      const found = selected === null ? report.services.length > 0 : Boolean(service);
+      $('report').hidden = !found;
+      setEmpty(found ? null : emptyMessage(tenant, selected, traffic.conventions.length > 0));
+      if (found) view.show(report, {service, breakdown, byMinute, hrefOf});
+    }, {signal, regions: [$('results')], intervalMs: REFRESH_MS, pauseAfter});
   });
 }
 
-function isDue(loaded, version) {
-  if (!loaded) return true;
-  const ageMs = now() - loaded.time;
-  return ageMs >= MAX_AGE_MS || (version !== loaded.version && ageMs >= PAUSE_FACTOR * loaded.durationMs);
+/** The page opens with charts of the last hour. They follow a longer range once the user chooses one. */
+function chartsByMinute({charts, range}) {
+  if (charts) return charts === 'minutes';
+  return !RANGES.has(range) || range === '1h';
+}
+
+/** Returns the ID of the service that the fragment selects, or null for the list. */
+function selectedService({service = '', unnamed, grpc}) {
+  return service || unnamed ? serviceID(grpc ? 'grpc' : 'http', service) : null;
+}
+
+/** Is the reverse of selectedService. A fragment omits empty values, so the empty name needs a parameter. */
+function serviceParameters(id) {
+  const {protocolID, job} = id === null ? {} : parseServiceID(id);
+  return {service: job, unnamed: job === '', grpc: protocolID === 'grpc'};
 }
 
 function emptyMessage(tenant, service, hasHistory) {
@@ -78,7 +75,7 @@ function emptyMessage(tenant, service, hasHistory) {
   const title = hasHistory ? 'No requests in this range' : 'No services yet';
   if (service !== null) return {title, text: 'Choose a longer range, or check the name in the list of all services.'};
   const text = (hasHistory ? 'Choose a longer range, or start' : 'Start') +
-    ' a service with OpenTelemetry’s HTTP instrumentation and these settings, and send it a request.' +
+    ' a service with OpenTelemetry’s HTTP or gRPC instrumentation and these settings, and send it a request.' +
     ' It appears here after its next export.' +
     (secret.get() ? ' The token needs the write permission.' : '') +
     ' For exact totals across replicas and restarts, follow docs/guides/metrics.md.';

@@ -1,8 +1,11 @@
-// Reads the HTTP traffic of a tenant's services from usage reports. conventions.js defines tallies and readings.
+// Reads the traffic of a tenant's services from usage reports. conventions.js defines tallies and readings.
 
 import {APIError, get, list, tenantPath} from './api.js';
-import {CONVENTIONS, agree, chooseReadings, findTransitions, firstLabel, groups, outcomeOf, total} from './conventions.js';
+import {
+  CONVENTIONS, agree, chooseReadings, findTransitions, groups, outcomeOf, routeOf, serviceID, tallyOf, total,
+} from './conventions.js';
 import {formatInteger, parseValue} from './format.js';
+import {CHART_MINUTES, MINUTE_MS, currentState, minuteOf} from './minutes.js';
 import {addDays, dateOf, startOfLast} from './periods.js';
 
 const MAX_NAMES = 1000;
@@ -25,56 +28,68 @@ export class Traffic {
     const traffic = new Traffic();
     traffic.#path = `${tenantPath(tenant)}/usage`;
     traffic.#signal = signal;
-    const {entries} = await list(`${traffic.#path}/names`, 'names', {prefix: 'http_server_', limit: MAX_NAMES}, signal);
-    traffic.conventions = CONVENTIONS.filter(({metric}) => entries.some(({name}) => name === `${metric}_count`));
+    const names = new Set();
+    for (const prefix of ['http_server_', 'rpc_server_']) {
+      const {entries} = await list(`${traffic.#path}/names`, 'names', {prefix, limit: MAX_NAMES}, signal);
+      for (const {name} of entries) names.add(name);
+    }
+    traffic.conventions = CONVENTIONS.filter(({metric}) => names.has(`${metric}_count`));
     traffic.#clock = await get(`${tenantPath(tenant)}/time-zone`, {}, signal);
     return traffic;
   }
 
-  /** Returns the readings of yesterday and today, without durations. They are cheap to read, and grow with each export. */
-  async recent() {
-    const {readings} = await this.#readLast({count: 2, step: 'day'}, {durations: false});
-    return readings;
-  }
-
   /**
-   * Returns {services, step, from, to, timeZone, shortened} for the last count hours or days. services maps each name to a
-   * result of chooseReadings. shortened is true if the range starts later, because earlier periods have expired.
+   * Returns {services, step, from, to, now, timeZone, shortened} for the last count hours or days.
+   * shortened is true if the range starts later, because earlier periods have expired.
+   *
+   * A service is {id, history, current}, with the results of chooseReadings and currentState.
    */
-  async history({count, step}) {
-    const {readings, from, shortened} = await this.#readLast({count, step}, {durations: true});
-    const confirmed = await this.#confirmDisputes(readings, step);
-    const split = step === 'day' ? await this.#splitTransitions(confirmed) : confirmed;
-    const services = new Map(groups(split, reading => reading.service).map(own => [own[0].service, chooseReadings(own)]));
+  async report({count, step}) {
     const {now, timeZone} = this.#clock;
+    const byService = readings => Map.groupBy(readings, reading => reading.service);
+    const minutes = byService(await this.#readMinutes()); // first, so that the totals include them
+    const {readings, from, shortened} = await this.#readLast({count, step});
+    const confirmed = await this.#confirmDisputes(readings, step);
+    const periods = byService(step === 'day' ? await this.#splitTransitions(confirmed) : confirmed);
+    const services = [...new Set([...periods.keys(), ...minutes.keys()])].map(id => {
+      const own = periods.get(id) ?? [];
+      return {id, history: chooseReadings(own), current: currentState(minutes.get(id) ?? [], own, now)};
+    });
     const to = step === 'day' ? addDays(dateOf(now), 1) : now;
-    return {services, step, from, to, timeZone, shortened};
+    return {services, step, from, to, now, timeZone, shortened};
   }
 
-  /** Divides the chosen readings of one service into tallies with {route, status, failed, host}. */
-  async breakdown(readings) {
+  /** Divides the history of one service into tallies with {route, status, outcome, host}. */
+  async breakdown(history) {
     const tallies = [];
-    for (const {service, convention, start, end, hasDurations} of mergeReadings(readings)) {
-      const by = [...convention.routes, ...convention.statuses, convention.error, 'host_name'].join();
-      const query = {step: 'total', from: start, to: end, label: `job=${service}`, by};
+    for (const {job, convention, start, end, hasDurations} of mergeReadings(history)) {
+      const {methods, routes, statuses, error} = convention;
+      const by = [...methods, ...routes, ...statuses, error, 'host_name', 'otel_metric_overflow'].join();
+      const query = {step: 'total', from: start, to: end, label: `job=${job}`, by};
       const counts = await this.#counts(convention, query);
       const sums = hasDurations ? await this.#sums(convention, query) : [];
-      for (const {labels, requests, errors, ms} of [...counts, ...sums]) {
+      for (const {labels, requests, errors, unknown, ms} of [...counts, ...sums]) {
         tallies.push({
-          route: firstLabel(convention.routes, labels),
+          route: routeOf(convention, labels),
           host: labels.host_name ?? '',
           ...outcomeOf(convention, labels),
-          requests, errors, ms, timed: hasDurations ? requests : 0n,
+          requests, errors, unknown, ms, timed: hasDurations ? requests : 0n,
         });
       }
     }
     return tallies;
   }
 
+  /** Returns the readings of the last hour by minute. */
+  #readMinutes() {
+    const first = minuteOf(this.#clock.now) + 1 - CHART_MINUTES;
+    return this.#read(this.conventions, {step: 'minute', from: new Date(first * MINUTE_MS).toISOString()});
+  }
+
   /** Returns {readings, from, shortened} for those of the last count hours or days that have not expired. */
-  async #readLast({count, step}, options) {
+  async #readLast({count, step}) {
     const to = addDays(dateOf(this.#clock.now), 2); // a sender's clock can be ahead
-    const read = async from => ({from, readings: await this.#read(this.conventions, {step, from, to}, options)});
+    const read = async from => ({from, readings: await this.#read(this.conventions, {step, from, to})});
     try {
       return await read(startOfLast(count, step, this.#clock));
     } catch (error) {
@@ -112,7 +127,7 @@ export class Traffic {
     const {start, end} = old[0];
     const conventions = new Set(old.map(reading => reading.convention));
     const services = new Set(old.map(reading => reading.service));
-    const fresh = await this.#read(conventions, {step, from: start, to: end}, {durations: true});
+    const fresh = await this.#read(conventions, {step, from: start, to: end});
     return [
       ...readings.filter(reading => reading.start !== start || !services.has(reading.service)),
       ...fresh.filter(reading => services.has(reading.service)),
@@ -120,17 +135,19 @@ export class Traffic {
   }
 
   /** Returns the readings in a range that have requests. */
-  async #read(conventions, range, {durations}) {
+  async #read(conventions, range) {
     const readings = [];
     for (const convention of conventions) {
-      const by = ['job', ...convention.statuses, convention.error, 'otel_metric_overflow'].join();
-      const counts = await this.#counts(convention, {...range, by});
-      const sums = durations && counts.length ? await this.#sums(convention, {...range, by: 'job'}) : [];
+      const by = ['job', ...convention.statuses, convention.error];
+      if (range.step !== 'minute') by.push('otel_metric_overflow');
+      const counts = await this.#counts(convention, {...range, by: by.join()});
+      const sums = counts.length ? await this.#sums(convention, {...range, by: 'job'}) : [];
       for (const rows of groups([...counts, ...sums], row => `${row.start} ${row.labels.job ?? ''}`)) {
-        const {start, end, labels} = rows[0];
+        const {start, end, labels: {job = ''}} = rows[0];
+        const service = serviceID(convention.protocol.id, job);
         const tally = total(rows);
         if (tally.ms) tally.timed = tally.requests; // a histogram need not have a sum
-        if (tally.requests) readings.push({service: labels.job ?? '', convention, start, end, ...tally});
+        if (tally.requests) readings.push({service, job, convention, start, end, ...tally});
       }
     }
     return readings;
@@ -138,11 +155,7 @@ export class Traffic {
 
   async #counts(convention, query) {
     const rows = await this.#rows(`${convention.metric}_count`, query);
-    return rows.map(row => {
-      const requests = parseValue(row.value);
-      const errors = outcomeOf(convention, row.labels).failed ? requests : 0n;
-      return {...row, requests, errors, overflowed: row.labels.otel_metric_overflow ? requests : 0n};
-    });
+    return rows.map(row => ({...row, ...tallyOf(convention, row.labels, parseValue(row.value))}));
   }
 
   async #sums(convention, query) {
@@ -158,14 +171,14 @@ export class Traffic {
   }
 }
 
-/** Merges successive readings that one query can cover. It returns [{service, convention, start, end, hasDurations}]. */
+/** Merges successive readings that one query can cover. It returns [{job, convention, start, end, hasDurations}]. */
 function mergeReadings(readings) {
   const spans = [];
-  for (const {service, convention, start, end, timed} of readings) {
+  for (const {job, convention, start, end, timed} of readings) {
     const last = spans.at(-1);
     const hasDurations = timed > 0n;
     if (last?.convention === convention && last.hasDurations === hasDurations) last.end = end;
-    else spans.push({service, convention, start, end, hasDurations});
+    else spans.push({job, convention, start, end, hasDurations});
   }
   return spans;
 }

@@ -1,0 +1,93 @@
+// The current state of a service, from its readings of the last hour by minute.
+//
+// Requests count in the minute of the export that reports them. With the default interval of 60
+// seconds, a minute can therefore hold no export or two, and only a mean over several is a rate.
+
+import {byPreference, groups, total} from './conventions.js';
+import {approximate} from './format.js';
+
+export const MINUTE_MS = 60_000;
+
+/** The number of minutes in a chart, including the current one. */
+export const CHART_MINUTES = 60;
+
+/** The number of complete minutes that a rate covers. */
+export const RATE_MINUTES = 5;
+
+/** A service is failing if at least this percentage of its recent requests are errors. */
+const FAILING_PERCENT = 1n;
+
+/** Returns the minute that contains an RFC 3339 time, as the number of minutes since 1970. */
+export const minuteOf = time => Math.floor(Date.parse(time) / MINUTE_MS);
+
+/** Returns the total of the readings from the minute first up to, but not including, end. */
+function totalOf(readings, first, end = Infinity) {
+  return total(readings.filter(({start}) => minuteOf(start) >= first && minuteOf(start) < end));
+}
+
+/**
+ * Describes one service at the time now. minutes holds its readings by minute, and history those by
+ * hour or day. The result has these fields:
+ *
+ *   minutes     the readings of the one convention that the other fields use
+ *   hasSeveral  true if the service has readings of other conventions too
+ *   recent      the tally of the last RATE_MINUTES complete minutes, and of the time since
+ *   failing     true if recent has FAILING_PERCENT errors or more
+ *   rate        {requests, errors} per second, with the number of minutes that they cover; or null
+ *               until the first minute of a new service is complete
+ */
+export function currentState(minutes, history, now) {
+  const current = minuteOf(now);
+  const chosen = chooseConvention(minutes, current - RATE_MINUTES);
+  const recent = totalOf(chosen, current - RATE_MINUTES);
+  return {
+    minutes: chosen,
+    hasSeveral: chosen.length < minutes.length,
+    recent,
+    failing: recent.errors > 0n && 100n * recent.errors >= FAILING_PERCENT * recent.requests,
+    rate: meanRate(chosen, firstRateMinute(chosen, history, current), current),
+  };
+}
+
+/**
+ * Returns the readings of the convention with the most requests since the given minute. A choice for
+ * each minute would count twice, because two exporters report a request in different minutes.
+ */
+function chooseConvention(readings, since) {
+  const candidates = groups(readings.toSorted(byPreference), reading => reading.convention);
+  const compare = (a, b, first) => Number(totalOf(b, first).requests - totalOf(a, first).requests);
+  candidates.sort((a, b) => compare(a, b, since) || compare(a, b, -Infinity));
+  return candidates[0] ?? [];
+}
+
+/** Returns the first minute of a rate. The time before a service existed would lower the mean. */
+function firstRateMinute(minutes, history, current) {
+  const usual = current - RATE_MINUTES;
+  if (!minutes.length) return usual;
+  const first = Math.min(...minutes.map(({start}) => minuteOf(start)));
+  const existedBefore = history.some(({convention, end}) =>
+    convention === minutes[0].convention && minuteOf(end) <= first);
+  if (first < usual || existedBefore) return usual;
+  const requestsIn = minute => totalOf(minutes, minute, minute + 1).requests;
+  const startedMidway = first + 1 < current && requestsIn(first) < requestsIn(first + 1);
+  return startedMidway ? first + 1 : first;
+}
+
+function meanRate(readings, first, end) {
+  if (first >= end) return null;
+  const {requests, errors} = totalOf(readings, first, end);
+  const minutes = end - first;
+  const perSecond = count => approximate(count) / (60 * minutes);
+  return {requests: perSecond(requests), errors: perSecond(errors), minutes};
+}
+
+/** Adds up the known rates of several services. The sum has the most minutes of any. */
+export function totalRate(rates) {
+  const known = rates.filter(Boolean);
+  if (!known.length) return null;
+  return known.reduce((a, b) => ({
+    requests: a.requests + b.requests,
+    errors: a.errors + b.errors,
+    minutes: Math.max(a.minutes, b.minutes),
+  }));
+}

@@ -1,0 +1,72 @@
+// The reasons why the numbers of the services view may be wrong or incomplete.
+
+import {conventionNames, groups, serviceLabel, total} from './conventions.js';
+import {formatValue, plural} from './format.js';
+import {dateOf} from './periods.js';
+
+/** The number of services for which each kind of warning is spelled out. */
+const MAX_SERVICES = 3;
+
+const isDisputed = reading => reading.disputedBy.length > 0 || reading.mayRepeat;
+
+/** Reports whether the requests or the errors of a result of chooseReadings may be wrong. */
+export const isUncertain = reading => isDisputed(reading) || reading.unknown > 0n;
+
+/** Returns the warnings for the readings on the page. all holds those of the whole tenant. */
+export function warningsOf(shown, all) {
+  const anonymous = all.filter(reading => reading.overflowed && !reading.job);
+  return [
+    ...perService(shown.filter(reading => reading.unknown), describeUnknown),
+    ...perService(shown.filter(isDisputed), describeDispute),
+    ...perService(shown.filter(reading => reading.overflowed && reading.job), describeOverflow),
+    ...anonymous.length ? [describeAnonymousOverflow(anonymous)] : [],
+  ];
+}
+
+/** Returns describe(label, readings) for the first services, and counts the others. */
+function perService(readings, describe) {
+  const services = groups(readings, reading => reading.service);
+  const others = services.splice(MAX_SERVICES).length;
+  const warnings = services.map(own => describe(serviceLabel(own[0].service), own));
+  if (others) warnings.push(`The same applies to ${plural(others, 'other service')}.`);
+  return warnings;
+}
+
+function describeUnknown(label, readings) {
+  return `${label} reported neither a status nor an error for ` +
+    `${formatValue(total(readings).unknown)} of its requests. They may have failed: some libraries ` +
+    'report an unhandled exception like this, and so does an SDK at its cardinality limit.';
+}
+
+function describeOverflow(label, readings) {
+  return `A series limit removed the routes from ${formatValue(total(readings).overflowed)} of the ` +
+    `requests of ${label}. They still count. See “A tenant has too many series” in the recovery guide.`;
+}
+
+/** An overflow series without a service name can hold the requests of any service. */
+function describeAnonymousOverflow(readings) {
+  return `A series limit left ${formatValue(total(readings).overflowed)} of the tenant’s requests ` +
+    'without a service name, so the requests and errors of any service can be too low. ' +
+    'See “A tenant has too many series” in the recovery guide.';
+}
+
+function describeDispute(label, readings) {
+  const describe = some => {
+    const {requests, errors} = total(some);
+    return `${formatValue(requests)} (${formatValue(errors)} failed) from ${conventionNames(some).join(' and ')}`;
+  };
+  const sentences = [`The counts of ${label} are uncertain.`];
+  const counted = readings.filter(reading => reading.disputedBy.length);
+  if (counted.length) {
+    const omitted = counted.flatMap(reading => reading.disputedBy);
+    sentences.push(
+      `Its metrics disagree in ${plural(counted.length, 'period')}, last on ${dateOf(counted.at(-1).start)}.`,
+      `Of the requests in that time, the page counts ${describe(counted)}.`,
+      `It omits ${describe(omitted)}, which may be the same requests.`);
+  }
+  const repeated = readings.filter(reading => reading.mayRepeat);
+  if (repeated.length) {
+    sentences.push(`Its requests include ${describe(repeated)}, which another metric may have reported one period earlier.`);
+  }
+  return sentences.join(' ');
+}
