@@ -39,6 +39,8 @@ type fakeNode struct {
 	httpAddr, respAddr string
 	writes             *sync.Map // write name to delivery count (*atomic.Int64); shared by all nodes
 
+	// beforeRead, if set, runs before a request's body is read. Health checks skip it.
+	beforeRead atomic.Pointer[func(*http.Request)]
 	// handler serves all requests except health checks. If it is nil, the status is 200.
 	handler          atomic.Pointer[http.HandlerFunc]
 	hangUntil        atomic.Pointer[chan struct{}] // if set, all requests block until the channel is closed
@@ -77,6 +79,9 @@ func (n *fakeNode) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		}
 		return
 	}
+	if hook := n.beforeRead.Load(); hook != nil {
+		(*hook)(r)
+	}
 	if name, complete := strings.CutSuffix(readAll(r.Body), padding); complete {
 		count, _ := n.writes.LoadOrStore(strings.Clone(name), new(atomic.Int64))
 		count.(*atomic.Int64).Add(1)
@@ -103,6 +108,14 @@ func (n *fakeNode) setHandler(handler http.HandlerFunc) {
 	n.handler.Store(&handler)
 }
 
+// ethernet listens with the segment size of Ethernet. With that of the loopback interface, the
+// kernel would buffer megabytes, and a write to a hung node would not block.
+var ethernet = net.ListenConfig{Control: func(_, _ string, c syscall.RawConn) error {
+	return c.Control(func(fd uintptr) {
+		syscall.SetsockoptInt(int(fd), syscall.IPPROTO_TCP, syscall.TCP_MAXSEG, 1460)
+	})
+}}
+
 // start opens the HTTP and RESP listeners.
 func (n *fakeNode) start() {
 	n.t.Helper()
@@ -111,7 +124,7 @@ func (n *fakeNode) start() {
 	for _, addr := range []string{n.httpAddr, n.respAddr} {
 		// If a parallel test is starting a process, that process briefly holds a copy of the port's previous listener.
 		poll.UntilNoError(n.t, addr+" to be free", func() error {
-			l, err := net.Listen("tcp", addr)
+			l, err := ethernet.Listen(n.t.Context(), "tcp", addr)
 			if err == nil {
 				n.listeners = append(n.listeners, l)
 			}
@@ -122,6 +135,7 @@ func (n *fakeNode) start() {
 	server.ErrorLog = slog.NewLogLogger(slog.DiscardHandler, slog.LevelDebug) // failed handshakes
 	server.Protocols = new(http.Protocols)
 	server.Protocols.SetHTTP1(true)
+	server.Protocols.SetHTTP2(true)
 	server.Protocols.SetUnencryptedHTTP2(true)
 	l := n.listeners[0]
 	if n.tls.Load() != nil {
@@ -249,7 +263,9 @@ func newFixtureWithDeadline(t *testing.T, kind string, deadline time.Duration) *
 			writes: &f.writes, conns: map[net.Conn]bool{},
 		}
 		if useTLS {
-			n.tls.Store(f.ca.ServerConfig(t, withName(nodeName)))
+			config := f.ca.ServerConfig(t, withName(nodeName))
+			config.NextProtos = []string{"http/1.1", "h2"}
+			n.tls.Store(config)
 		}
 		n.start()
 		t.Cleanup(n.kill)

@@ -3,18 +3,44 @@
 package balancer
 
 import (
+	"context"
 	"net/http"
 	"sync/atomic"
 	"testing"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/types/known/emptypb"
+	"google.golang.org/protobuf/types/known/wrapperspb"
 
 	"github.com/quipudb/quipu/internal/testutil/poll"
 )
+
+// callGRPC sends an export of about size bytes through the load balancer.
+func (f *fixture) callGRPC(ctx context.Context, size int) error {
+	creds := insecure.NewCredentials()
+	if f.ca != nil {
+		creds = credentials.NewTLS(f.ca.ClientConfig())
+	}
+	conn, err := grpc.NewClient(f.grpcAddr, grpc.WithTransportCredentials(creds), grpc.WithNoProxy())
+	if err != nil {
+		return err
+	}
+	defer conn.Close()
+	const method = "/opentelemetry.proto.collector.metrics.v1.MetricsService/Export"
+	return conn.Invoke(ctx, method, wrapperspb.Bytes(make([]byte, size)), new(emptypb.Empty))
+}
+
+// respondGRPC completes a call with an empty message. To an HTTP client, that is a 200.
+func respondGRPC(w http.ResponseWriter, _ *http.Request) {
+	w.Header().Set("Content-Type", "application/grpc")
+	w.Header().Set(http.TrailerPrefix+"Grpc-Status", "0")
+	w.Write(make([]byte, 5))
+	w.(http.Flusher).Flush()
+}
 
 // TestGRPCFailures checks that a call is retried after a lost response, reaches a node even if none is ready, and
 // fails with a proper gRPC status if all nodes are down.
@@ -22,15 +48,7 @@ func TestGRPCFailures(t *testing.T) {
 	for _, kind := range []string{"haproxy", "nginx"} {
 		t.Run(kind, func(t *testing.T) {
 			f := newFixture(t, kind+" with cluster ID")
-			conn, err := grpc.NewClient(f.grpcAddr, grpc.WithTransportCredentials(insecure.NewCredentials()), grpc.WithNoProxy())
-			if err != nil {
-				t.Fatal(err)
-			}
-			defer conn.Close()
-			export := func() error {
-				const method = "/opentelemetry.proto.collector.metrics.v1.MetricsService/Export"
-				return conn.Invoke(t.Context(), method, new(emptypb.Empty), new(emptypb.Empty))
-			}
+			export := func() error { return f.callGRPC(t.Context(), 0) }
 			var attempts atomic.Int64
 			for _, n := range f.nodes {
 				n.setHandler(func(w http.ResponseWriter, r *http.Request) {
@@ -40,13 +58,10 @@ func TestGRPCFailures(t *testing.T) {
 					if attempts.Add(1) == 1 {
 						panic(http.ErrAbortHandler)
 					}
-					w.Header().Set("Content-Type", "application/grpc")
-					w.Header().Set(http.TrailerPrefix+"Grpc-Status", "0")
-					w.Write(make([]byte, 5)) // an empty message
-					w.(http.Flusher).Flush()
+					respondGRPC(w, r)
 				})
 			}
-			err = export()
+			err := export()
 			if !f.isHAProxy() && status.Code(err) == codes.Unavailable {
 				err = export() // NGINX does not keep a streamed body, so the sender has to retry
 			}

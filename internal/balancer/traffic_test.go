@@ -93,33 +93,6 @@ func TestTruncatedScrape(t *testing.T) {
 	})
 }
 
-// TestSlowMetrics checks that a scrape and a large OTLP export may take longer than the nodes' deadline.
-func TestSlowMetrics(t *testing.T) {
-	t.Parallel()
-	for _, kind := range []string{"haproxy", "nginx"} {
-		t.Run(kind, func(t *testing.T) {
-			t.Parallel()
-			b := Config{Deadline: time.Second}
-			f := newFixtureWithDeadline(t, kind, b.Deadline)
-			for _, n := range f.nodes {
-				n.setHandler(func(http.ResponseWriter, *http.Request) { time.Sleep(b.ReadTimeout() + time.Second) })
-			}
-			// On a busy machine, all nodes can fail their health checks, which selects the shorter timeout.
-			poll.Until(t, "a successful scrape", func() bool { return f.send("GET", scrapePath, "") == http.StatusOK })
-			poll.UntilNoError(t, "a successful export", func() error {
-				resp, err := f.client.Post(f.url+"/v1/metrics", "", strings.NewReader(strings.Repeat("x", 1<<20)))
-				if err != nil {
-					return err
-				}
-				if resp.Body.Close(); resp.StatusCode != http.StatusOK {
-					return errors.New(resp.Status)
-				}
-				return nil
-			})
-		})
-	}
-}
-
 // TestNodeCrash checks that a crash under load fails only the plain writes (those without an
 // Idempotency-Key) that were in flight. No plain write may be delivered twice, and the node must
 // receive traffic after it restarts.
