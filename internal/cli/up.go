@@ -302,7 +302,8 @@ func (c *upCmd) printBanner(s *supervisor.Status) error {
 		return err
 	}
 	fmt.Printf(`
-  HTTP           http://%s
+  dashboard      http://%[1]s/
+  HTTP           http://%[1]s
   Redis protocol %s
   data and logs  %s
 `, s.HTTP, s.RESP, c.Data)

@@ -52,9 +52,13 @@ func upAgain(t *testing.T, c upCmd, status supervisor.Status, files ...string) (
 // exists, and does not mistake a single node for a cluster.
 func TestUpAgain(t *testing.T) {
 	nodes := []*supervisor.ProgramStatus{{Name: "n1", State: supervisor.StateReady}, {Name: "n2", State: supervisor.StateReady, PID: 77}}
-	out, err := upAgain(t, upCmd{}, supervisor.Status{PID: 7, State: supervisor.StateReady, Nodes: nodes})
+	ready := supervisor.Status{PID: 7, State: supervisor.StateReady, HTTP: "host:81", Nodes: nodes}
+	out, err := upAgain(t, upCmd{}, ready)
 	if err != nil || !strings.Contains(out, "already up") || !strings.Contains(out, "kill -9 77   # node n2") {
 		t.Errorf("ready cluster: got %q, %v, want a banner with the PID of n2", out, err)
+	}
+	if !strings.Contains(out, "dashboard      http://host:81/\n") {
+		t.Errorf("ready cluster: got %q, want the dashboard's address", out)
 	}
 
 	out, err = upAgain(t, upCmd{}, supervisor.Status{PID: 7, State: supervisor.StateStarting, Nodes: nodes})

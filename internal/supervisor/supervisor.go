@@ -229,7 +229,8 @@ func (s *Supervisor) pollMembership(ctx context.Context) {
 			return
 		}
 		s.readyAnnounced, status.State = true, StateReady
-		detail = fmt.Sprintf("HTTP http://%s, Redis protocol %s", status.HTTP, status.RESP)
+		detail = fmt.Sprintf("dashboard and HTTP http://%s, Redis protocol %s",
+			status.HTTP, status.RESP)
 		if status.BalancesHTTPOnly() {
 			detail += ". " + httpOnlyNotice
 		}
