@@ -42,7 +42,7 @@ func TestDashboardFrameworks(t *testing.T) {
 		"starlette|20|3|15–25%",
 	}))
 	b.wait(`all('#warnings p').map(p => p.textContent.split('.')[0])`,
-		`["starlette reported neither a status nor an error for 2 of its requests"]`)
+		`["The outcome of 2 of the requests of starlette is unknown"]`)
 	b.checkLayouts("frameworks")
 	for _, service := range []string{"cart (gRPC)", "old (gRPC)"} {
 		followService(b, service)

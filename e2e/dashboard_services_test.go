@@ -148,7 +148,14 @@ func testDashboardServices(t *testing.T) {
 	// The name of this series is too long, so it goes to the overflow series.
 	currentOTel.export(s, now, httpPoint{service: "dup", route: strings.Repeat("/", 600), status: "500", count: 3})
 	followService(b, "dup")
-	b.wait(`/counts 11 .3 failed.*removed the routes from 3 /.test(text('#warnings'))`, "true")
+	b.wait(`/counts 11 .3 failed.*removed the routes and hosts from 3 /.test(text('#warnings'))`, "true")
+
+	// The sum of these durations overflows.
+	micrometerBridged.export(s, now,
+		httpPoint{service: "bridge", status: "201", count: 1, sum: 9e18},
+		httpPoint{service: "bridge", status: "500", count: 1, sum: 9e18})
+	b.click("#all-services")
+	b.wait(`rows('#services').find(row => row[0] === 'bridge')?.slice(1, 5).join('|')`, "12|1|8.33%|–")
 }
 
 func testDashboardServiceHistory(t *testing.T) {
@@ -243,7 +250,7 @@ func testDashboardIncident(t *testing.T) {
 
 	b.click("nav [data-view=services]")
 	b.wait(`rows('#services').map(row => [row[0], ...row.slice(5)].join('|'))`, toJSON([]string{
-		"pay|2|0.5|25%", "cart (gRPC)|10|1|10%", "api|23|0|0%", "batch|0|0|–", "cart|1|0|0%",
+		"pay|2|0.5|25%", "cart (gRPC)|10|1|10%", "batch|0|0|–", "api|23|0|0%", "cart|1|0|0%",
 	}))
 	b.wait(`text('#services tr:has(.failing) th')`, "pay|cart (gRPC)")
 	b.wait(`text('.rate-window, #current-requests, #current-errors')`, "36|5 min mean|1.5|5 min mean")
@@ -257,7 +264,7 @@ func testDashboardIncident(t *testing.T) {
 		{2, "api|cart (gRPC)|pay|cart|batch"},
 		{5, "cart|api|cart (gRPC)|pay|batch"}, // 1 s, 10 ms, 1 ms, and two without a latency
 		{5, "cart (gRPC)|api|cart|pay|batch"},
-		{5, "pay|cart (gRPC)|api|batch|cart"},
+		{5, "pay|cart (gRPC)|batch|api|cart"},
 	} {
 		b.click(fmt.Sprintf("#services th:nth-child(%d) button", step.column))
 		b.wait(`text('#services tbody th')`, step.want)

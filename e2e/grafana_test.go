@@ -79,8 +79,8 @@ func testGrafanaServices(t *testing.T, d *grafanaDashboard) {
 		d.expect(perRound("Requests by route"), legendValues{fast: 15, slow: 5})
 		d.expect(d.target("Error rate"), legendValues{service: 0.1})
 		d.expect(d.target("Error rate by route"), legendValues{fast: 0, slow: 0.4})
-		d.expect(d.targets("Error rate")[1], legendValues{service + " (no status)": 0.15})
-		d.expect(d.targets("Error rate by route")[1], legendValues{fast + " (no status)": 0.2})
+		d.expect(d.targets("Error rate")[1], legendValues{service + " (unknown)": 0.15})
+		d.expect(d.targets("Error rate by route")[1], legendValues{fast + " (unknown)": 0.2})
 		d.expect(d.target("Mean latency"), legendValues{service: 0.075})
 		d.expect(d.target("Mean latency by route"), legendValues{fast: 0.05, slow: 0.15})
 		// Prometheus interpolates within a bucket. The 19th of 20 requests is the 4th of 5 between 0.1 and 0.2 s.
@@ -161,7 +161,8 @@ func exportServices(t *testing.T, n *server) {
 	for service, histograms := range grafanaServices {
 		for _, h := range histograms {
 			h.exportBuckets(t, n, service, "/fast", "200", 11)
-			h.exportBuckets(t, n, service, "/fast", "UNKNOWN", 3)
+			h.exportBuckets(t, n, service, "/fast", "UNKNOWN", 2)
+			h.exportBuckets(t, n, service, "/fast", "206", 1)
 			h.exportBuckets(t, n, service, "/fast", "404", 1)
 			h.exportBuckets(t, n, service, "/slow", "200", 3)
 			h.exportBuckets(t, n, service, "/slow", "503", 1)
@@ -172,7 +173,7 @@ func exportServices(t *testing.T, n *server) {
 }
 
 // exportBuckets reports requests that took 150 ms on the route /slow, and otherwise 50 ms. The bounds are 100 and 200 ms.
-// Requests without a status have timed out.
+// Requests without a status, or with the status 206, have timed out.
 func (c httpConvention) exportBuckets(t *testing.T, n *server, service, route, status string, count int) {
 	t.Helper()
 	millisPerUnit := 1000.0
@@ -189,8 +190,8 @@ func (c httpConvention) exportBuckets(t *testing.T, n *server, service, route, s
 		return fmt.Sprintf(`{"key": %q, "value": {"stringValue": %q}}`, key, value)
 	}
 	outcome := attribute(c.status, status)
-	if status == "" {
-		outcome = attribute(c.errorType, "Timeout")
+	if status == "" || status == "206" {
+		outcome += ", " + attribute(c.errorType, "Timeout")
 	}
 	point := fmt.Sprintf(`{"timeUnixNano": "%d", "attributes": [%s, %s],
 		"count": %d, "sum": %v, "explicitBounds": [%v, %v], "bucketCounts": %s}`,

@@ -220,7 +220,7 @@ func (b *batch) read(ctx context.Context) error {
 	for i := range b.points {
 		p := &b.points[i]
 		p.outputs = p.samples
-		for _, w := range []Warning{BoundLimit, UnverifiedStart, Overflow} {
+		for _, w := range []Warning{BoundLimit, UnverifiedStart, Overflow, ClockSkew} {
 			p.warnings[w] = false // an earlier attempt may have set it
 		}
 		b.resolve(p, p.preferred)

@@ -68,6 +68,7 @@ const (
 	BoundLimit
 	Overflow
 	SeveralScopes
+	ClockSkew
 	warningCount
 )
 
@@ -109,6 +110,11 @@ var warnings = [warningCount]reason{
 		"several_scopes", "two instrumentations of one process record this metric, " +
 			"so its requests may have counted twice",
 		"if both see the same requests, disable one of them",
+	},
+	ClockSkew: {
+		"clock_skew", "the point's time is minutes from the present, " +
+			"so the totals include its requests, but the current rates miss them",
+		"check the sender's clock, and the queue of any Collector",
 	},
 }
 

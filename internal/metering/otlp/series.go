@@ -125,6 +125,10 @@ func (b *batch) hasFullRollup(s *series) bool {
 	return len(b.full) > 0 && (b.full[s.name] || b.full[metering.MinuteSeries(s.name)])
 }
 
+// maxRateSkew is how far a point's time may be from log time without a warning. The current rates of
+// the Services page cover five minutes, so a larger skew can hide an outage from them.
+const maxRateSkew = 3 * time.Minute
+
 // addIncrements adds b.changes to the series of p, or else to its overflow series. It returns Accepted, or a
 // rejection after changing nothing.
 func (b *batch) addIncrements(p *point) Outcome {
@@ -167,6 +171,9 @@ func (b *batch) addIncrements(p *point) Outcome {
 		return Accepted
 	}
 	at := time.Unix(0, p.time)
+	if p.metric.convention != nil && hasIncrement(b.changes) {
+		p.warnings[ClockSkew] = time.Duration(b.now-p.time).Abs() > maxRateSkew
+	}
 	if at.Before(b.calendar.ClosedBefore) { // a sender cannot correct a rejected point, so it counts in the first open hour
 		at = b.calendar.ClosedBefore
 	}

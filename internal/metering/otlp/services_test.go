@@ -258,3 +258,16 @@ func TestSeveralScopes(t *testing.T) {
 	newFixture(t, defaults).send([]testPoint{in("a", web), in("b", pay)})
 	newFixture(t, defaults).send([]testPoint{in("a", client), in("b", client)})
 }
+
+func TestClockSkew(t *testing.T) {
+	for skew, want := range map[time.Duration][]Warning{
+		-7 * time.Minute: {ClockSkew}, -time.Minute: nil, time.Minute: nil, time.Hour: {ClockSkew},
+	} {
+		f := newFixture(t, defaults)
+		p := requests("web", 1, nil)
+		p.delta, p.time = true, epoch.Add(skew)
+		f.send([]testPoint{p}, want...)
+		f.checkRequests(map[string]int64{`{job="web"}`: 1})
+		f.send([]testPoint{testPoint{delta: true}.at(p.time, 1)}) // other metrics have no rates
+	}
+}

@@ -24,12 +24,14 @@ const GRPC_NAMES = new Map(GRPC_CODES.map(name => [foldSpelling(name), name]));
 const HTTP = {
   id: 'http',
   parseStatus: text => /^[1-9]\d\d$/.test(text) ? text : undefined,
+  isOK: status => Number(status) < 400,
   isError: status => status.startsWith('5'),
   formatRoute: (method, route) => [method, route || '(no route)'].filter(Boolean).join(' '),
 };
 const GRPC = {
   id: 'grpc',
   parseStatus: text => /^\d\d?$/.test(text) ? GRPC_CODES[Number(text)] : GRPC_NAMES.get(foldSpelling(text)),
+  isOK: status => status === 'OK',
   isError: status => GRPC_ERRORS.includes(status),
   formatRoute: (method, service) => [service, method || '(no method)'].filter(Boolean).join('/'),
 };
@@ -97,10 +99,13 @@ export function routeOf({protocol, methods, routes}, labels) {
  */
 export function outcomeOf({protocol, statuses, error}, labels) {
   const status = statuses.map(name => protocol.parseStatus(labels[name] ?? '')).find(Boolean);
-  if (status) return {status, outcome: protocol.isError(status) ? 'error' : 'success'};
   const type = labels[error] ?? 'none'; // Micrometer always sets the label
-  if (type.toLowerCase() === 'none') return {status: '', outcome: 'unknown'};
-  return {status: type, outcome: 'error'};
+  const hasError = type.toLowerCase() !== 'none';
+  if (!status) return hasError ? {status: type, outcome: 'error'} : {status: '', outcome: 'unknown'};
+  if (protocol.isError(status)) return {status, outcome: 'error'};
+  // After the status was sent, either the server failed or the client hung up.
+  if (protocol.isOK(status) && hasError) return {status: `${status} with an error`, outcome: 'unknown'};
+  return {status, outcome: 'success'};
 }
 
 /** Returns the tally of a series with the given count. */
@@ -118,7 +123,7 @@ export function tallyOf(convention, labels, requests) {
  * Adds up tallies. A tally has any of these exact values (see parseValue):
  *
  *   requests, errors  the number of requests, and of those that failed
- *   unknown           the number of requests with neither a status nor an error
+ *   unknown           the number of requests that may have failed; see outcomeOf
  *   overflowed        the number of requests that lost labels to a series limit
  *   timed, ms         the number of requests whose duration is known, and the sum of these durations
  */
@@ -194,7 +199,8 @@ const SKEW_PERCENT = 2n;
  * conventions have about the same total, all periods therefore use the same convention.
  */
 function chooseLargest(periods) {
-  const largest = tallies => tallies.reduce((best, tally) => tally.requests > best.requests ? tally : best);
+  const exceeds = (a, b) => a.requests === b.requests ? a.errors > b.errors : a.requests > b.requests;
+  const largest = tallies => tallies.reduce((best, tally) => exceeds(tally, best) ? tally : best);
   const totals = periods[0].map((_, i) => total(periods.map(period => period[i])));
   const best = largest(totals);
   const similar = totals.every(({requests}) => 100n * (best.requests - requests) <= SKEW_PERCENT * best.requests);

@@ -14,8 +14,8 @@ export const CHART_MINUTES = 60;
 /** The number of complete minutes that a rate covers. */
 export const RATE_MINUTES = 5;
 
-/** A service is failing if at least this percentage of its recent requests are errors. */
-const FAILING_PERCENT = 1n;
+/** Reports whether at least 1% of a tally's requests are errors. */
+export const isFailing = ({requests, errors}) => errors > 0n && 100n * errors >= requests;
 
 /** Returns the minute that contains an RFC 3339 time, as the number of minutes since 1970. */
 export const minuteOf = time => Math.floor(Date.parse(time) / MINUTE_MS);
@@ -29,35 +29,44 @@ function totalOf(readings, first, end = Infinity) {
  * Describes one service at the time now. minutes holds its readings by minute, and history those by
  * hour or day. The result has these fields:
  *
- *   minutes     the readings of the one convention that the other fields use
+ *   minutes     the readings of the one convention that recent and rate use
  *   hasSeveral  true if the service has readings of other conventions too
  *   recent      the tally of the last RATE_MINUTES complete minutes, and of the time since
- *   failing     true if recent has FAILING_PERCENT errors or more
+ *   failing     true if any convention is failing in that time
  *   rate        {requests, errors} per second, with the number of minutes that they cover; or null
  *               until the first minute of a new service is complete
  */
 export function currentState(minutes, history, now) {
   const current = minuteOf(now);
-  const chosen = chooseConvention(minutes, current - RATE_MINUTES);
-  const recent = totalOf(chosen, current - RATE_MINUTES);
+  const since = current - RATE_MINUTES;
+  const [chosen = [], ...others] = busiestFirst(minutes, since);
+  const tallies = [chosen, ...others].map(readings => totalOf(readings, since));
   return {
     minutes: chosen,
-    hasSeveral: chosen.length < minutes.length,
-    recent,
-    failing: recent.errors > 0n && 100n * recent.errors >= FAILING_PERCENT * recent.requests,
+    hasSeveral: others.length > 0,
+    recent: tallies.reduce(allowForErrors),
+    failing: tallies.some(isFailing),
     rate: meanRate(chosen, firstRateMinute(chosen, history, current), current),
   };
 }
 
 /**
- * Returns the readings of the convention with the most requests since the given minute. A choice for
+ * Returns the readings of each convention, in order of their requests since a minute. A choice for
  * each minute would count twice, because two exporters report a request in different minutes.
  */
-function chooseConvention(readings, since) {
+function busiestFirst(readings, since) {
   const candidates = groups(readings.toSorted(byPreference), reading => reading.convention);
   const compare = (a, b, first) => Number(totalOf(b, first).requests - totalOf(a, first).requests);
-  candidates.sort((a, b) => compare(a, b, since) || compare(a, b, -Infinity));
-  return candidates[0] ?? [];
+  return candidates.sort((a, b) => compare(a, b, since) || compare(a, b, -Infinity));
+}
+
+/**
+ * Returns tally with as many unknown outcomes as it takes to cover the errors of another convention.
+ * Otherwise, a failing release that also changes the convention would look healthy.
+ */
+function allowForErrors(tally, other) {
+  const unexplained = other.errors - tally.errors;
+  return unexplained > tally.unknown ? {...tally, unknown: unexplained} : tally;
 }
 
 /** Returns the first minute of a rate. The time before a service existed would lower the mean. */

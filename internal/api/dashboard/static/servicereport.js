@@ -6,7 +6,7 @@ import {$, element, linkCell, setChildren, setText} from './dom.js';
 import {
   approximate, formatCompact, formatLatency, formatPercent, formatRate, formatValue, plural, printable,
 } from './format.js';
-import {CHART_MINUTES, MINUTE_MS, RATE_MINUTES, minuteOf, totalRate} from './minutes.js';
+import {CHART_MINUTES, MINUTE_MS, RATE_MINUTES, isFailing, minuteOf, totalRate} from './minutes.js';
 import {STEPS, dateOf, periodsOf} from './periods.js';
 import {isUncertain, warningsOf} from './servicewarnings.js';
 import {SortableTable} from './sortable.js';
@@ -34,7 +34,7 @@ const CHARTS = [
   },
   {
     id: 'errors-chart', bars: true, formatY: formatPercent,
-    series: [shareSeries('errors', 'Error rate', 3), shareSeries('unknown', 'No status', 1)],
+    series: [shareSeries('errors', 'Error rate', 3), shareSeries('unknown', 'Unknown', 1)],
   },
   {
     id: 'latency-chart', bars: false, formatY: formatLatency,
@@ -104,13 +104,14 @@ export class ServiceReport {
 }
 
 /**
- * Orders services for an incident: the failing ones, then those with recent requests that may have
- * failed, each by their share. The others follow by name, so that their rows do not move.
+ * Orders services for an incident: those that are failing, those whose recent requests may have failed,
+ * and those that failed within the range. The others follow by name, so that their rows do not move.
  */
 export function byUrgency(a, b) {
-  const failed = ({current}) => current.failing ? shareOf(current.recent, 'errors') : 0;
   const unknown = ({current}) => shareOf(current.recent, 'unknown') ?? 0;
-  return failed(b) - failed(a) || unknown(b) - unknown(a) ||
+  const failing = service => service.current.failing ? shareOf(service.current.recent, 'errors') + unknown(service) : 0;
+  const failed = ({history}) => Number(isFailing(total(history)));
+  return failing(b) - failing(a) || unknown(b) - unknown(a) || failed(b) - failed(a) ||
     serviceLabel(a.id).localeCompare(serviceLabel(b.id), 'en');
 }
 
@@ -207,7 +208,7 @@ const textCell = text => ({text, sortKey: text});
 const countCell = count => ({text: formatValue(count), sortKey: count});
 const latencyCell = tally => ({text: formatLatency(meanMs(tally)), sortKey: meanMs(tally)});
 
-/** Requests without a status may have failed, so they turn the rate into a range, such as "2–12%". */
+/** Requests with an unknown outcome may have failed, so they turn the rate into a range, such as "2–12%". */
 export function errorRateCell(tally) {
   const low = shareOf(tally, 'errors');
   const text = formatPercent(low);

@@ -33,13 +33,13 @@ function perService(readings, describe) {
 }
 
 function describeUnknown(label, readings) {
-  return `${label} reported neither a status nor an error for ` +
-    `${formatValue(total(readings).unknown)} of its requests. They may have failed: some libraries ` +
-    'report an unhandled exception like this, and so does an SDK at its cardinality limit.';
+  return `The outcome of ${formatValue(total(readings).unknown)} of the requests of ${label} is unknown. ` +
+    'They have no status and no error, or an error despite a successful status. They may have failed: ' +
+    'some libraries report an unhandled exception like this.';
 }
 
 function describeOverflow(label, readings) {
-  return `A series limit removed the routes from ${formatValue(total(readings).overflowed)} of the ` +
+  return `A series limit removed the routes and hosts from ${formatValue(total(readings).overflowed)} of the ` +
     `requests of ${label}. They still count. See “A tenant has too many series” in the recovery guide.`;
 }
 

@@ -159,8 +159,13 @@ export class Traffic {
   }
 
   async #sums(convention, query) {
-    const rows = await this.#rows(`${convention.metric}_sum`, query);
-    return rows.map(row => ({...row, ms: parseValue(row.value) * convention.unitMs}));
+    try {
+      const rows = await this.#rows(`${convention.metric}_sum`, query);
+      return rows.map(row => ({...row, ms: parseValue(row.value) * convention.unitMs}));
+    } catch (error) {
+      if (error.status !== 409) throw error;
+      return []; // one absurd duration makes a sum overflow, which must not hide the counts
+    }
   }
 
   async #rows(name, query) {

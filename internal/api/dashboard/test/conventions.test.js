@@ -57,3 +57,8 @@ for (const [name, current, older, want] of [
     assert.equal(chosen.map(describe).join(' '), want);
   });
 }
+
+test('of two conventions with equal requests, the one with more errors counts', () => {
+  const [chosen] = chooseReadings([...hours([9]), ...hours([{requests: 9, errors: 1}], {convention: OLDER})]);
+  assert.equal(chosen.convention, OLDER);
+});

@@ -2,7 +2,7 @@ import assert from 'node:assert/strict';
 import {test} from 'node:test';
 
 import {currentState, totalRate} from '../static/minutes.js';
-import {NOW, OLDER, hours, minutes} from './fixture.js';
+import {NOW, OLDER, hours, minutes, tally} from './fixture.js';
 
 const rate = (requests, minutes, errors = 0) => ({requests, errors, minutes});
 
@@ -33,6 +33,12 @@ test('a convention that a service no longer sends does not hide its errors', () 
   const older = minutes([90_000, 0, 0, 0, 0, 0, 0], {convention: OLDER});
   const state = currentState([...older, ...minutes([{requests: 60, errors: 60}, 0])], [], NOW);
   assert.deepEqual([state.rate, state.failing], [rate(1, 1, 1), true]);
+});
+
+test('a failing canary with another convention is not hidden', () => {
+  const older = minutes([600, 600], {convention: OLDER});
+  const state = currentState([...older, ...minutes([{requests: 60, errors: 60}])], [], NOW);
+  assert.deepEqual([state.recent, state.failing], [tally({requests: 1200, unknown: 60}), true]);
 });
 
 test('a service is failing from 1% of recent errors', () => {

@@ -11,7 +11,8 @@ test('failing services come first', () => {
   const services = Object.entries({
     calm: {}, busy: {errors: 1}, down: {errors: 900}, degraded: {errors: 50}, unsure: {unknown: 100},
   }).map(([job, counts]) => ({
-    id: serviceID('http', job), current: currentState(minutes([{requests: 1000, ...counts}]), [], NOW),
+    id: serviceID('http', job), history: [],
+    current: currentState(minutes([{requests: 1000, ...counts}]), [], NOW),
   }));
   const order = services.sort(byUrgency).map(({id}) => serviceLabel(id));
   assert.deepEqual(order, ['down', 'degraded', 'unsure', 'busy', 'calm']);
@@ -21,7 +22,7 @@ test('requests without a status are not shown as successes', () => {
   assert.equal(errorRateCell(tally({requests: 100})).text, '0%');
   assert.equal(errorRateCell(tally({requests: 100, errors: 2, unknown: 10})).text, '2–12%');
   const readings = chooseReadings(hours([{requests: 100, unknown: 4}, {requests: 100, unknown: 6}]));
-  assert.match(warningsOf(readings, readings).join(), /^shop reported neither a status nor an error for 10 /);
+  assert.match(warningsOf(readings, readings).join(), /^The outcome of 10 of the requests of shop is unknown/);
 });
 
 test('only an overflow without a service name concerns other services', () => {
