@@ -87,7 +87,7 @@ func followService(b *tab, name string) {
 }
 
 func testDashboardServices(t *testing.T) {
-	s, b := startWithTab(t, "#services?tenant=a%20$b", "", "--otlp-resource-attributes", "host.name")
+	s, b := startWithTab(t, "#services?tenant=a%20$b", "status of 409", "--otlp-resource-attributes", "host.name")
 	b.wait(`text('#empty pre').split('\n').slice(-2)`, toJSON([]string{
 		"export OTEL_EXPORTER_OTLP_METRICS_ENDPOINT='" + b.origin + "/v1/metrics'",
 		`export OTEL_EXPORTER_OTLP_METRICS_HEADERS="X-Scope-OrgID=a%20%24b"`,

@@ -36,7 +36,7 @@ var (
 		errorLabel:   "error_type",
 	}
 	otelRPC = &Convention{
-		statusLabels: []string{"rpc_response_status_code", "rpc_grpc_status_code"},
+		statusLabels: []string{"rpc_status_code", "rpc_response_status_code", "rpc_grpc_status_code"},
 		isStatus:     isGRPCStatus,
 		errorLabel:   "error_type",
 	}

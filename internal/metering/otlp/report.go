@@ -102,7 +102,7 @@ var warnings = [warningCount]reason{
 	InvalidBuckets: {"invalid_buckets", "the buckets are far from adding up to the count", "correct the sender's instrumentation"},
 	BoundLimit:     {"bound_limit", "the metric has had too many bounds, so new buckets were omitted", "use fixed bounds, under a new name"},
 	Overflow: {
-		"overflow", "the point went to an overflow series, which lacks most of its labels",
+		"overflow", "the point lost labels to a limit on series, in Quipu or in the SDK",
 		"send fewer and shorter attribute values; if the tenant is at --otlp-max-series, " +
 			"delete the series at fault or raise that limit",
 	},

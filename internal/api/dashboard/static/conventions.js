@@ -50,7 +50,7 @@ const MICROMETER = {
 };
 const RPC = {
   name: 'rpc.server.call.duration', protocol: GRPC,
-  statuses: ['rpc_response_status_code', 'rpc_grpc_status_code'], error: 'error_type',
+  statuses: ['rpc_status_code', 'rpc_response_status_code', 'rpc_grpc_status_code'], error: 'error_type',
   methods: ['rpc_method'], routes: ['rpc_service'],
 };
 const OLDER_RPC = {...RPC, name: 'rpc.server.duration'};

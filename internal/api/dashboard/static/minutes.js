@@ -77,9 +77,10 @@ function firstRateMinute(minutes, history, current) {
   const existedBefore = history.some(({convention, end}) =>
     convention === minutes[0].convention && minuteOf(end) <= first);
   if (first < usual || existedBefore) return usual;
-  const requestsIn = minute => totalOf(minutes, minute, minute + 1).requests;
-  const startedMidway = first + 1 < current && requestsIn(first) < requestsIn(first + 1);
-  return startedMidway ? first + 1 : first;
+  // A service usually starts within a minute. Omit that partial minute, unless that would hide errors.
+  const partial = totalOf(minutes, first, first + 1);
+  const next = totalOf(minutes, first + 1, Math.min(first + 2, current));
+  return partial.requests < next.requests && partial.errors <= next.errors ? first + 1 : first;
 }
 
 function meanRate(readings, first, end) {

@@ -39,8 +39,10 @@ function describeUnknown(label, readings) {
 }
 
 function describeOverflow(label, readings) {
-  return `A series limit removed the routes and hosts from ${formatValue(total(readings).overflowed)} of the ` +
-    `requests of ${label}. They still count. See “A tenant has too many series” in the recovery guide.`;
+  const end = readings.at(-1).end.slice(0, 16).replace('T', ' ');
+  return `A series limit removed the routes and hosts from ${formatValue(total(readings).overflowed)} ` +
+    `of the requests of ${label}, all before ${end}. They still count. ` +
+    'The limit is Quipu’s or the SDK’s: see “A tenant has too many series” in the recovery guide.';
 }
 
 /** An overflow series without a service name can hold the requests of any service. */

@@ -16,6 +16,7 @@ for (const [name, counts, want, history = []] of [
   ['of a new service waits for a complete minute', [600], null],
   ['of a new service covers fewer minutes', [600, 600, 5], rate(10, 2)],
   ['of a new service omits its partial first minute', [30, 600, 600, 5], rate(10, 2)],
+  ['of a new service keeps its first errors', [{requests: 120, errors: 120}, 600, 5], rate(6, 2, 1)],
   ['of a new service keeps a single burst', [1800, 0, 0, 0], rate(10, 3)],
   ['of a service that was idle covers five minutes', [600, 0], rate(2, 5), hours([1, 0, 600])],
 ]) {
