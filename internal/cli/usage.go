@@ -66,7 +66,7 @@ type usageCmd struct {
 type reportFlags struct {
 	From    string   `help:"Start: a date in the tenant's time zone, or an RFC 3339 time (default: all history)." placeholder:"TIME"`
 	To      string   `help:"Exclusive end of the range (default: the end of all history)." placeholder:"TIME"`
-	Step    string   `help:"minute (request metrics only), hour, day, week, month, year or total (default: day, or total with --top)." placeholder:"STEP"`
+	Step    string   `help:"minute, hour, day, week, month, year or total (default: day, or total with --top)." placeholder:"STEP"`
 	Subject *string  `help:"Count only this subject's events." placeholder:"SUBJECT"`
 	Label   []string `help:"Count only the series with this label; may be repeated." sep:"none" placeholder:"NAME=VALUE"`
 	By      []string `help:"What to keep apart: subject, label names, or * for all labels." placeholder:"LABEL"`
