@@ -7,6 +7,7 @@ import (
 	"io"
 	"os"
 
+	"github.com/quipudb/quipu/internal/ledger"
 	"github.com/quipudb/quipu/internal/ledger/backupfile"
 	"github.com/quipudb/quipu/internal/raftstore"
 	"github.com/quipudb/quipu/internal/raftstore/datadir"
@@ -14,10 +15,11 @@ import (
 )
 
 type restoreCmd struct {
-	File string `arg:"" help:"Backup file, or - for standard input."`
-	Data string `help:"Data directory to create; required for the embedded store." env:"QUIPU_DATA" placeholder:"DIR"`
-	Node string `help:"Name of the new node (default: the hostname)." env:"QUIPU_NODE"`
-	JSON bool   `help:"Print the result as JSON."`
+	File       string `arg:"" help:"Backup file, or - for standard input."`
+	Data       string `help:"Data directory to create; required for the embedded store." env:"QUIPU_DATA" placeholder:"DIR"`
+	Node       string `help:"Name of the new node (default: the hostname)." env:"QUIPU_NODE"`
+	ResetClock bool   `help:"Set log time to this machine's clock, if a wrong clock had moved it ahead."`
+	JSON       bool   `help:"Print the result as JSON, and no progress."`
 	databaseFlags
 }
 
@@ -37,11 +39,31 @@ func (c *restoreCmd) Run(ctx context.Context) (err error) {
 		}
 	}
 	defer in.Close()
-	err = restore(ctx, newProgressReader(in))
-	if errors.Is(err, backupfile.ErrInvalid) || errors.Is(err, raftstore.ErrCorrupt) {
+	switch err = restore(ctx, in); {
+	case err != nil && ctx.Err() != nil:
+		return fmt.Errorf("the restore was interrupted: %w", err)
+	case errors.Is(err, backupfile.ErrInvalid), errors.Is(err, raftstore.ErrCorrupt):
 		return &exitError{exitCorrupt, err}
+	case errors.Is(err, ledger.ErrClockAhead):
+		return fmt.Errorf("the backup's %w\nif this machine's clock is right, add --reset-clock", err)
 	}
 	return err
+}
+
+// options prints a line for each step, so that a pod's log also shows the progress.
+func (c *restoreCmd) options(status *progress) backupfile.RestoreOptions {
+	opts := backupfile.RestoreOptions{ResetClock: c.ResetClock}
+	if c.JSON {
+		return opts
+	}
+	opts.Progress = func(step string, bytes int64) {
+		if bytes == 0 {
+			status.printLine("%s", step)
+		} else {
+			status.update("%d MiB", bytes>>20)
+		}
+	}
+	return opts
 }
 
 func (c *restoreCmd) restoreTableStore(ctx context.Context, from io.Reader) error {
@@ -50,7 +72,9 @@ func (c *restoreCmd) restoreTableStore(ctx context.Context, from io.Reader) erro
 		return err
 	}
 	defer db.Close()
-	info, err := tablestore.Restore(ctx, db, from, warningLogger())
+	status := newProgress()
+	info, err := tablestore.Restore(ctx, db, from, c.options(status), warningLogger())
+	status.clear()
 	if err != nil {
 		return err
 	}
@@ -61,11 +85,13 @@ Start the nodes, and regenerate the load balancer's configuration with --cluster
 }
 
 // restoreDir creates the data directory of the first node.
-func (c *restoreCmd) restoreDir(_ context.Context, from io.Reader) (err error) {
+func (c *restoreCmd) restoreDir(ctx context.Context, from io.Reader) (err error) {
 	if c.Node, err = nodeName(c.Node); err != nil {
 		return err
 	}
-	info, err := raftstore.Restore(from, c.Data, c.Node)
+	status := newProgress()
+	info, err := raftstore.Restore(ctx, from, c.Data, c.Node, c.options(status))
+	status.clear()
 	if err != nil {
 		return err
 	}

@@ -90,7 +90,7 @@ func (sm *machine) advanceTime(timestamp int64) {
 	if !m.hasIDGeneration {
 		m.hasIDGeneration = true
 		m.idGenerationStart = m.time
-		m.idGeneration = 2 // lookups also check the previous generation
+		m.idGeneration = firstIDGeneration
 	}
 	if age := m.time - m.idGenerationStart; age >= m.settings.RetentionMs {
 		m.idGeneration++

@@ -160,7 +160,9 @@ type changeSet struct {
 	writes *writeSetBuilder // set when the change set is frozen
 }
 
-// setKey identifies the items of a set, or the fields of a hash.
+// setKey identifies the items of a set, or the fields of a hash. The set ID alone does not: after a
+// restore has merged shards, it is unique only within its keyspace. It may serve as a hash, and a new
+// set still has a larger ID than all existing ones.
 type setKey struct{ keyspace, set uint64 }
 
 // newChangeSet returns an empty change set with capacity for the given numbers of request IDs and items.

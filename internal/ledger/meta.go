@@ -15,7 +15,7 @@ import (
 )
 
 // meta is the ledger's metadata. It is small, so every checkpoint writes it in full. Only the
-// incarnations' cached results are stored separately.
+// incarnations' cached results are stored separately. A new field needs a rule in meta.merge.
 type meta struct {
 	index, term uint64 // position of the last applied entry
 	time        int64  // log time
@@ -49,6 +49,9 @@ type meta struct {
 	// it. It is 0 if the ledger supports rewinds.
 	sweptBefore int64
 }
+
+// firstIDGeneration leaves room for the previous generation, which lookups also check.
+const firstIDGeneration = 2
 
 // incarnation is one run of a node. Its sequence numbers let the ledger detect duplicate batches.
 type incarnation struct {

@@ -43,15 +43,24 @@ type TenantReport struct {
 // tenant's name counts, the items of each set, the fields of each hash, and that every expiring name is in
 // the expiry index. The returned error joins the problems found.
 func Verify(dir string, fs vfs.FS) (r Report, err error) {
-	err = view(context.Background(), dir, fs, func(disk *pebblekv.Storage, m *meta) error {
-		return disk.Verify(func() error {
-			v := verifier{disk: disk, meta: m, report: Report{Index: m.index, LogTime: m.time, LastNumber: m.opNumber}}
-			err := v.run()
-			r = v.report
-			return errors.Join(append(v.errs, err)...)
-		})
+	ctx := context.Background()
+	err = view(ctx, dir, fs, func(disk *pebblekv.Storage, m *meta) error {
+		r, err = verify(ctx, disk, m)
+		return err
 	})
 	return r, err
+}
+
+func verify(ctx context.Context, disk *pebblekv.Storage, m *meta) (Report, error) {
+	v := verifier{disk: disk, meta: m, report: Report{Index: m.index, LogTime: m.time, LastNumber: m.opNumber}}
+	err := disk.Verify(func() error {
+		err := v.run(ctx)
+		return errors.Join(append(v.errs, err)...)
+	})
+	if ctx.Err() != nil {
+		return Report{}, ctx.Err() // disk.Verify takes it for corruption
+	}
+	return v.report, err
 }
 
 // Inspect returns the log index of the state in dir, which must not be open, and the file names of its
@@ -85,6 +94,9 @@ type verifier struct {
 	report    Report
 	userNames nameCounts // the names found in non-reserved tenants
 	errs      []error
+	// expiries holds keys that the expiry index must have, each with the name of its tenant.
+	expiries kv.Buffer
+	key      []byte // a buffer
 }
 
 func (v *verifier) errorf(format string, args ...any) {
@@ -94,14 +106,17 @@ func (v *verifier) errorf(format string, args ...any) {
 	}
 }
 
-func (v *verifier) run() error {
+func (v *verifier) run(ctx context.Context) error {
 	err := v.disk.Scan(kv.Family(kv.PrefixTenant), func(key, value []byte) error {
 		t, err := decodeTenantValue(value)
 		if err != nil {
 			return fmt.Errorf("tenant %q: %w", key[1:], err)
 		}
-		return v.checkTenant(string(key[1:]), t)
+		return v.checkTenant(ctx, string(key[1:]), t)
 	})
+	if err == nil {
+		err = v.checkExpiries()
+	}
 	if err == nil && v.userNames != v.meta.userNames {
 		v.errorf("the tenants have the name counts %+v, but the stored totals are %+v", v.userNames, v.meta.userNames)
 	}
@@ -117,7 +132,7 @@ func (v *verifier) run() error {
 	return err
 }
 
-func (v *verifier) checkTenant(tenantName string, t tenantState) error {
+func (v *verifier) checkTenant(ctx context.Context, tenantName string, t tenantState) error {
 	if !quipu.IsReserved(tenantName) && t.keyspace < v.meta.firstLiveKeyspace {
 		return nil // dropped by dropAll
 	}
@@ -125,6 +140,9 @@ func (v *verifier) checkTenant(tenantName string, t tenantState) error {
 	var names nameCounts
 	span := kv.Range{Start: kv.NumberKey(kv.PrefixName, t.keyspace), End: numberKeyEnd(kv.PrefixName, t.keyspace)}
 	err := v.disk.Scan(span, func(key, value []byte) error {
+		if err := ctx.Err(); err != nil {
+			return err
+		}
 		name := unsafeString(key[nameKeyOffset:])
 		s, err := decodeNameValue(value)
 		if err != nil {
@@ -174,15 +192,24 @@ func (v *verifier) checkName(tenantName string, keyspace uint64, name string, s 
 		}
 	}
 	if s.expireAt != 0 {
-		value, err := v.disk.Get(appendExpiryKey(nil, s.expireAt, keyspace, name))
-		if err != nil {
-			return fmt.Errorf("expiry of name %q of tenant %q: %w", name, tenantName, err)
-		}
-		if value == nil {
-			v.errorf("name %q of tenant %q expires at %d, but is not in the expiry index", name, tenantName, s.expireAt)
-		}
+		v.key = appendExpiryKey(v.key[:0], s.expireAt, keyspace, name)
+		v.expiries.Add(v.key, unsafeBytes(tenantName))
+	}
+	const expiriesPerCheck = 8 << 10
+	if v.expiries.Len() == expiriesPerCheck {
+		return v.checkExpiries()
 	}
 	return nil
+}
+
+// checkExpiries looks up and removes v.expiries. Most names have an expiry, and looking up their keys
+// in order costs a fraction of separate reads.
+func (v *verifier) checkExpiries() error {
+	defer func() { v.expiries = kv.Buffer{} }()
+	return v.disk.FindAbsent(&v.expiries, func(key, tenant []byte) {
+		expireAt, _, name, _ := parseExpiryKey(key)
+		v.errorf("name %q of tenant %q expires at %d, but is not in the expiry index", name, tenant, expireAt)
+	})
 }
 
 // countItems counts the items of a set or the fields of a hash, and checks their values.

@@ -78,14 +78,16 @@ type RestoreInfo struct {
 	NewCluster datadir.ID `json:"newCluster"`
 }
 
-// Restore creates a data directory at path, which must be empty or missing, from a backup. The named
+// Restore creates a data directory at path, which must be empty or missing, from any backup. The named
 // node becomes the only member of a new cluster that has the backup's counters, item sets and request
 // IDs.
-func Restore(from io.Reader, path, name string) (info RestoreInfo, err error) {
+func Restore(
+	ctx context.Context, from io.Reader, path, name string, opts backupfile.RestoreOptions,
+) (info RestoreInfo, err error) {
 	fs := wal.DiskFS()
 	info.NewCluster = datadir.NewID()
 	fill := func(stateDir string) (source datadir.ID, err error) {
-		if info.Info, err = readBackup(context.Background(), from, fs, stateDir); err != nil {
+		if info.Info, err = readBackup(ctx, from, fs, stateDir, opts); err != nil {
 			return source, err
 		}
 		if err := source.UnmarshalText([]byte(info.Cluster)); err != nil {
@@ -98,16 +100,16 @@ func Restore(from io.Reader, path, name string) (info RestoreInfo, err error) {
 }
 
 // readBackup verifies a backup's checksum and creates its state in stateDir, which must exist.
-func readBackup(ctx context.Context, from io.Reader, fs vfs.FS, stateDir string) (backupfile.Info, error) {
+func readBackup(
+	ctx context.Context, from io.Reader, fs vfs.FS, stateDir string, opts backupfile.RestoreOptions,
+) (backupfile.Info, error) {
 	r, err := backupfile.NewReader(ctx, from)
 	if err != nil {
 		return backupfile.Info{}, err
 	}
-	if r.Shards != 0 {
-		return r.Info, errors.New("this is a backup of a table store; restore and serve it with --store cassandra or --store bigtable, " +
-			"and copy it with quipu migrate")
-	}
-	return r.Info, r.EachShard(func(_ int, tables backupfile.Tables) error { return tables.Unpack(ctx, stateDir, fs) })
+	return r.Info, r.Restore(ctx, 0 /* shards */, opts, func(_ int, tables backupfile.Tables) error {
+		return tables.Unpack(ctx, stateDir, fs)
+	})
 }
 
 // bootstrapDir creates the data directory for the first node of a new cluster. fill writes the

@@ -59,7 +59,7 @@ func TestBackup(t *testing.T) {
 		t.Errorf("temporary directories were not removed: %v", remaining)
 	}
 
-	info, err := Restore(bytes.NewReader(backup.Bytes()), dir+"/b", "b")
+	info, err := restore(t, bytes.NewReader(backup.Bytes()), dir+"/b", "b")
 	if err != nil || info.Node != "a" {
 		t.Fatalf("Restore: got %+v, %v; want a backup of node a", info, err)
 	}
@@ -67,14 +67,14 @@ func TestBackup(t *testing.T) {
 	if v, withID := openAndAdd(t, dir+"/b", "b", id); v != 101 || !withID.Replayed || withID.Value != quipu.Int(5) {
 		t.Errorf("after restore: got c = %d and retry result %+v, want 101 and a replayed 5", v, withID)
 	}
-	if _, err := Restore(bytes.NewReader(backup.Bytes()), dir+"/b", "b"); err == nil {
+	if _, err := restore(t, bytes.NewReader(backup.Bytes()), dir+"/b", "b"); err == nil {
 		t.Error("Restore overwrote an existing data directory")
 	}
 
-	if _, err := Restore(bytes.NewReader(backup.Bytes()[:backup.Len()-1]), dir+"/truncated", "b"); !errors.Is(err, backupfile.ErrInvalid) {
+	if _, err := restore(t, bytes.NewReader(backup.Bytes()[:backup.Len()-1]), dir+"/truncated", "b"); !errors.Is(err, backupfile.ErrInvalid) {
 		t.Errorf("Restore of a truncated backup: got %v, want %v", err, backupfile.ErrInvalid)
 	}
-	if _, err := Restore(bytes.NewReader(backup.Bytes()), dir+"/truncated", "b"); err != nil {
+	if _, err := restore(t, bytes.NewReader(backup.Bytes()), dir+"/truncated", "b"); err != nil {
 		t.Errorf("Restore after a failed attempt: %v", err)
 	}
 }
@@ -98,7 +98,7 @@ func TestBackupAfterFailedCheckpoint(t *testing.T) {
 	}
 	p.Close()
 	s.Close()
-	if _, err := Restore(&backup, dir+"/b", "b"); err != nil {
+	if _, err := restore(t, &backup, dir+"/b", "b"); err != nil {
 		t.Fatal(err)
 	}
 	if v, _ := openAndAdd(t, dir+"/b", "b", store.RequestID{}); v != 3 {
@@ -117,7 +117,7 @@ func TestElectionsAfterRestore(t *testing.T) {
 	if err := errors.Join(s.Backup(t.Context(), &backup, "" /* id */), s.Close()); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := Restore(&backup, dir+"/n1", "n1"); err != nil {
+	if _, err := restore(t, &backup, dir+"/n1", "n1"); err != nil {
 		t.Fatal(err)
 	}
 	nodes := startCluster(t, net, 3, ignoreFatal, func(cfg *Config) { cfg.FS, cfg.Dir = wal.DiskFS(), dir+"/"+cfg.NodeName })
@@ -146,7 +146,7 @@ func TestFailedRestoreCleansUp(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, path := range []string{dir + "/existing", dir + "/new/data"} {
-		if _, err := Restore(strings.NewReader("not a backup"), path, "a"); err == nil || strings.Contains(err.Error(), "remove") {
+		if _, err := restore(t, strings.NewReader("not a backup"), path, "a"); err == nil || strings.Contains(err.Error(), "remove") {
 			t.Errorf("%s: got %v, want an error that does not ask for manual removal", path, err)
 		}
 	}
@@ -160,6 +160,10 @@ func TestFailedRestoreCleansUp(t *testing.T) {
 	}
 }
 
+func restore(t *testing.T, from io.Reader, path, name string) (RestoreInfo, error) {
+	return Restore(t.Context(), from, path, name, backupfile.RestoreOptions{})
+}
+
 // TestRestoreKilled checks that Open rejects a directory left behind by a killed restore.
 func TestRestoreKilled(t *testing.T) {
 	dir, killed := t.TempDir(), t.TempDir()
@@ -167,7 +171,7 @@ func TestRestoreKilled(t *testing.T) {
 	read := readerFunc(func([]byte) (int, error) {
 		return 0, errors.Join(os.CopyFS(killed, os.DirFS(dir)), io.EOF)
 	})
-	if _, err := Restore(read, dir, "a"); err == nil {
+	if _, err := restore(t, read, dir, "a"); err == nil {
 		t.Fatal("Restore succeeded with empty input")
 	}
 	if _, err := Open(diskConfig(killed, "a")); err == nil || !strings.Contains(err.Error(), "quipu restore") {

@@ -34,7 +34,7 @@ func readBackupInMemory(t *testing.T, data []byte) error {
 	if err := fs.MkdirAll("state", 0o755); err != nil {
 		t.Fatal(err)
 	}
-	_, err := readBackup(t.Context(), bytes.NewReader(data), fs, "state")
+	_, err := readBackup(t.Context(), bytes.NewReader(data), fs, "state", backupfile.RestoreOptions{})
 	return err
 }
 
@@ -116,7 +116,7 @@ func TestSparseBackup(t *testing.T) {
 	archive := bytes.ReplaceAll(b.Bytes(), []byte("XXX."), []byte("GNU."))
 
 	fs := vfs.NewMem()
-	if _, err := readBackup(t.Context(), bytes.NewReader(archive), fs, ""); !errors.Is(err, backupfile.ErrInvalid) {
+	if _, err := readBackup(t.Context(), bytes.NewReader(archive), fs, "", backupfile.RestoreOptions{}); !errors.Is(err, backupfile.ErrInvalid) {
 		t.Errorf("got %v, want %v", err, backupfile.ErrInvalid)
 	}
 	if names, _ := fs.List(""); len(names) > 0 {

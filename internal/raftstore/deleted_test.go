@@ -178,7 +178,7 @@ func TestBackupOmitsDeletedData(t *testing.T) {
 				}
 
 				dir := t.TempDir()
-				if _, err := Restore(&backup, dir, "b"); err != nil {
+				if _, err := restore(t, &backup, dir, "b"); err != nil {
 					t.Fatal(err)
 				}
 				restored := open(t, diskConfig(dir, "b"))

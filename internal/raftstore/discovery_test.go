@@ -27,7 +27,7 @@ func TestSplitClusterAfterRestore(t *testing.T) {
 		t.Fatal(err)
 	}
 	old.stop()
-	if _, err := Restore(&backup, dir+"/restored", "restored"); err != nil {
+	if _, err := restore(t, &backup, dir+"/restored", "restored"); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := Recover(dir+"/old", dir+"/recovered", "recovered"); err != nil {

@@ -60,21 +60,24 @@ func excludeRestores(ctx context.Context, heads table.Heads) error {
 	return nil
 }
 
-// Restore loads a backup into a store that no node has used, and verifies it. No node can start until it is complete.
+// Restore loads any backup into a store that no node has used, and verifies it. No node can start until it is complete.
 // After an error, it is safe to call Restore again, with any backup.
 //
-// The ledgers need no changes. Their indexes and log times continue, and their terms are never compared with later ones.
-// Their incarnations time out, because the senders belong to another cluster.
-func Restore(ctx context.Context, db table.Table, from io.Reader, logger *slog.Logger) (backupfile.Info, error) {
+// With the same number of shards, the ledgers need no changes. Their indexes and log times continue, and
+// their terms are never compared with later ones. Their incarnations time out, because the senders
+// belong to another cluster.
+func Restore(
+	ctx context.Context, db table.Table, from io.Reader, opts backupfile.RestoreOptions, logger *slog.Logger,
+) (backupfile.Info, error) {
 	backup, err := backupfile.NewReader(ctx, from)
 	if err != nil {
 		return backupfile.Info{}, err
 	}
 	r := restorer{db: db, logger: logger}
-	if err := r.check(ctx, backup.Shards); err != nil {
+	if err := r.begin(ctx); err != nil {
 		return backup.Info, err
 	}
-	err = backup.EachShard(func(shard int, tables backupfile.Tables) error {
+	err = backup.Restore(ctx, db.Layout().Shards, opts, func(shard int, tables backupfile.Tables) error {
 		if err := r.restoreShard(ctx, shard, tables); err != nil {
 			return fmt.Errorf("restore shard %d: %w", shard, err)
 		}
@@ -98,21 +101,18 @@ func Restore(ctx context.Context, db table.Table, from io.Reader, logger *slog.L
 type restorer struct {
 	db     table.Table
 	logger *slog.Logger
-	lock   *ring.Ring // of lockShard, which is restored first
+	lock   *ring.Ring // of lockShard
 }
 
-// check returns an error unless a backup with the given number of shards suits the store. It writes nothing.
-func (r *restorer) check(ctx context.Context, shards int) (err error) {
-	switch have := r.db.Layout().Shards; {
-	case shards == 0:
-		return errors.New("this is a backup of the embedded store; restore and serve it with --store raft, and copy it with quipu migrate")
-	case shards != have:
-		return fmt.Errorf("the backup has %d shards, but the store has %d; create another keyspace or table with quipu store init --shards %[1]d",
-			shards, have)
+// begin takes the lock, so that no node starts on the empty store while the backup is converted. If
+// the store is not empty, it writes nothing.
+func (r *restorer) begin(ctx context.Context) error {
+	for shard := range r.db.Layout().Shards {
+		if _, err := r.unusedEpoch(ctx, shard); err != nil {
+			return err
+		}
 	}
-	for shard := 0; shard < shards && err == nil; shard++ {
-		_, err = r.unusedEpoch(ctx, shard)
-	}
+	_, err := r.acquire(ctx, lockShard)
 	return err
 }
 

@@ -13,6 +13,7 @@ import (
 
 	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/ledger/backupfile"
+	"github.com/quipudb/quipu/internal/store"
 	"github.com/quipudb/quipu/internal/tablestore/lsm"
 	"github.com/quipudb/quipu/internal/tablestore/table/tabletest"
 )
@@ -20,7 +21,7 @@ import (
 const restoreShards = 2
 
 func (c *cluster) restore(ctx context.Context, backup []byte, intercept tabletest.Interceptor) error {
-	_, err := Restore(ctx, c.db.Connect(intercept), bytes.NewReader(backup), slog.New(slog.DiscardHandler))
+	_, err := Restore(ctx, c.db.Connect(intercept), bytes.NewReader(backup), backupfile.RestoreOptions{}, slog.New(slog.DiscardHandler))
 	return err
 }
 
@@ -198,29 +199,60 @@ func TestRestoreWithLateTakeover(t *testing.T) {
 	})
 }
 
-func TestRestoreRejections(t *testing.T) {
+func TestRestoreIntoUsedStore(t *testing.T) {
 	runCluster(t, func(c *cluster) {
-		wantRejection := func(backup []byte, want string) {
-			c.Helper()
-			err := c.restore(c.Context(), backup, func(_ context.Context, call tabletest.Call, execute func()) error {
-				if call.IsWrite() {
-					c.Errorf("a rejected restore called %s", call.Method)
+		first, _ := c.twoBackups()
+		err := c.restore(c.Context(), first, func(_ context.Context, call tabletest.Call, execute func()) error {
+			if call.IsWrite() {
+				c.Errorf("a rejected restore called %s", call.Method)
+			}
+			execute()
+			return nil
+		})
+		if !errors.Is(err, errNotEmpty) {
+			c.Fatalf("got %v, want %v", err, errNotEmpty)
+		}
+	})
+}
+
+func (n *node) addToTenant(tenant string) store.Result {
+	return n.submit(store.Op{Kind: store.KindAdd, Tenant: tenant, Name: "n", Value: quipu.Int(1)})
+}
+
+// TestRestoreIntoOtherShards interrupts a change of layout at each of its steps.
+func TestRestoreIntoOtherShards(t *testing.T) {
+	runCluster(t, func(c *cluster) {
+		c.newDatabase(restoreShards + 1)
+		n := c.start("a")
+		tenants := strings.Fields("a b c d e f g h")
+		for _, tenant := range tenants {
+			n.addToTenant(tenant)
+		}
+		backup := n.backup()
+
+		c.newDatabase(restoreShards)
+		for _, interrupted := range []string{
+			"converting shard 1 of 3", "converting shard 3 of 3", "loading shard 1 of 2", "loading shard 2 of 2",
+		} {
+			ctx, interrupt := context.WithCancel(c.Context())
+			opts := backupfile.RestoreOptions{Progress: func(step string, _ int64) {
+				if step == interrupted {
+					interrupt()
 				}
-				execute()
-				return nil
-			})
-			if err == nil || !strings.Contains(err.Error(), want) {
-				c.Fatalf("got %v, want %q", err, want)
+			}}
+			_, err := Restore(ctx, c.db.Connect(nil), bytes.NewReader(backup), opts, slog.New(slog.DiscardHandler))
+			interrupt()
+			if nodeErr := c.tryNode(nil); err == nil || !errors.Is(nodeErr, errRestoring) {
+				c.Fatalf("%s: the restore returned %v, and a node %v", interrupted, err, nodeErr)
 			}
 		}
-		first, _ := c.twoBackups()
-		wantRejection(first, "not empty")
-		c.newDatabase(restoreShards + 1)
-		wantRejection(first, "store init --shards 2")
-		var embedded bytes.Buffer
-		w, _ := backupfile.NewWriter(&embedded, backupfile.Info{})
-		w.Finish()
-		wantRejection(embedded.Bytes(), "--store raft")
+		c.mustRestore(backup)
+		n = c.start("a")
+		for _, tenant := range tenants {
+			if r := n.addToTenant(tenant); r.Value != quipu.Int(2) {
+				c.Errorf("tenant %s: got %+v, want 2", tenant, r)
+			}
+		}
 	})
 }
 

@@ -26,8 +26,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/cespare/xxhash/v2"
-
 	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/store"
 	"github.com/quipudb/quipu/internal/tablestore/lsm"
@@ -220,10 +218,8 @@ func (s *Store) Ready() error {
 // modify the slice.
 func (s *Store) Shards() []store.Store { return s.senders }
 
-// ShardOf returns the index of a tenant's shard. Stored data depends on it, so the computation must never change.
-func (s *Store) ShardOf(tenant string) int {
-	return int(xxhash.Sum64String(tenant) % uint64(len(s.senders)))
-}
+// ShardOf returns the index of a tenant's shard.
+func (s *Store) ShardOf(tenant string) int { return store.ShardOf(tenant, len(s.senders)) }
 
 // Incarnation returns the ID of this run of the node, and an epoch that is higher than those of its earlier runs.
 func (s *Store) Incarnation() (incarnation string, epoch uint64) {

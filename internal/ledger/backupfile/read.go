@@ -93,9 +93,12 @@ func (r *Reader) unexpected() error {
 // Tables calls add with each sstable of one export. It returns nil only if the export is complete.
 type Tables func(add func(table []byte) error) error
 
-// EachShard calls load for each export, and returns nil only if the whole backup is intact. load must call tables once, and
-// return its error. If load is called again for the same shard, it must discard the data of the earlier call.
-func (r *Reader) EachShard(load func(shard int, tables Tables) error) error {
+// LoadFunc stores the export of a shard. It must call tables once, and return its error. If it is
+// called again for the same shard, it must discard the data of the earlier call.
+type LoadFunc func(shard int, tables Tables) error
+
+// EachShard calls load for each export, and returns nil only if the whole backup is intact.
+func (r *Reader) EachShard(load LoadFunc) error {
 	for shard := 0; shard < max(r.Shards, 1); {
 		err := load(shard, func(add func([]byte) error) error { return r.readExport(shard, add) })
 		if err == nil {

@@ -129,6 +129,17 @@ func Abbreviate(key []byte) uint64 {
 	return binary.BigEndian.Uint64(b[:])
 }
 
+// Sorted returns all pairs in key order.
+func (buf *Buffer) Sorted() []Ref {
+	out := make([]Ref, 0, buf.pairs)
+	for pos := range buf.Positions() {
+		key, _ := buf.At(pos)
+		out = append(out, Ref{Abbreviate(key), pos})
+	}
+	buf.sort(out, 0)
+	return out
+}
+
 // SortedFamily returns the pairs whose keys start with prefix, in key order. Each abbreviated key holds
 // the eight bytes after the prefix.
 func (buf *Buffer) SortedFamily(prefix byte) []Ref {

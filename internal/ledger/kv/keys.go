@@ -20,7 +20,7 @@ import (
 // Request IDs sort last, so that they can be written to separate sstables.
 //
 // A keyspace holds the names of one tenant. Dropping the tenant range-deletes the keyspace and assigns
-// a new one. Keyspaces, set IDs and tenant IDs are never reused.
+// a new one. Keyspaces and tenant IDs are never reused, and neither is a set ID within a keyspace.
 const (
 	PrefixName    = 'c'
 	PrefixItem    = 'i'

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 
+	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/objstorage"
 	"github.com/cockroachdb/pebble/v2/sstable"
 	"github.com/cockroachdb/pebble/v2/vfs"
@@ -20,6 +21,22 @@ type ExportFilter func(key, value []byte) (exported []byte, keep bool, err error
 
 // Export calls emit with a series of new sstables that hold the keys of span that filter keeps. emit must not retain the slice.
 func (s *Storage) Export(ctx context.Context, span kv.Range, filter ExportFilter, emit func(table []byte) error) error {
+	return exportTables(ctx, writerOptions(&s.opts, s.db.TableFormat()), emit, func(add kv.VisitFunc) error {
+		return s.Scan(span, func(key, value []byte) error {
+			value, keep, err := filter(key, value)
+			if err != nil || !keep {
+				return errors.Join(err, ctx.Err())
+			}
+			return add(key, value)
+		})
+	})
+}
+
+// exportTables calls emit with sstables of the pairs that scan adds in key order.
+func exportTables(
+	ctx context.Context, opts sstable.WriterOptions,
+	emit func(table []byte) error, scan func(add kv.VisitFunc) error,
+) error {
 	var (
 		table objstorage.MemObj
 		w     *sstable.Writer
@@ -36,13 +53,9 @@ func (s *Storage) Export(ctx context.Context, span kv.Range, filter ExportFilter
 		table, w, size = objstorage.MemObj{}, nil, 0
 		return err
 	}
-	err := s.Scan(span, func(key, value []byte) error {
-		value, keep, err := filter(key, value)
-		if err != nil || !keep {
-			return errors.Join(err, ctx.Err())
-		}
+	err := scan(func(key, value []byte) error {
 		if w == nil {
-			w = sstable.NewWriter(&table, writerOptions(&s.opts, s.db.TableFormat()))
+			w = sstable.NewWriter(&table, opts)
 		}
 		if err := w.Set(key, value); err != nil {
 			return err
@@ -65,9 +78,8 @@ func (s *Storage) Export(ctx context.Context, span kv.Range, filter ExportFilter
 // They must be durable.
 func Import(ctx context.Context, dir string, fs vfs.FS, tables []string) (err error) {
 	defer recoverPebblePanic(&err)
-	opts := Options{FS: fs, Dir: dir, DisableCompactions: true}
-	opts.setDefaults()
-	db, err := openPebble(&opts)
+	// openPebble would flush on another goroutine, where a full disk ends the process.
+	db, err := pebble.Open(dir, PebbleOptions(Options{FS: fs, Dir: dir, DisableCompactions: true}))
 	if err != nil {
 		return err
 	}

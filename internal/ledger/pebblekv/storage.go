@@ -9,6 +9,7 @@ import (
 	"log/slog"
 	"math"
 	"slices"
+	"strings"
 	"sync/atomic"
 
 	"github.com/cockroachdb/pebble/v2"
@@ -257,6 +258,10 @@ func (s *Storage) Scan(span kv.Range, fn kv.VisitFunc) error {
 	if err != nil {
 		return err
 	}
+	return scanAndClose(it, fn)
+}
+
+func scanAndClose(it *pebble.Iterator, fn kv.VisitFunc) error {
 	for ok := it.First(); ok; ok = it.Next() {
 		value, err := it.ValueAndErr()
 		if err == nil {
@@ -351,5 +356,10 @@ func (l pebbleLogger) Errorf(format string, args ...any) {
 }
 
 func (l pebbleLogger) Fatalf(format string, args ...any) {
+	if len(args) == 1 {
+		if _, isError := args[0].(error); isError { // keep the cause, such as a full disk, for errors.Is
+			format = strings.NewReplacer("%v", "%w", "%s", "%w").Replace(format)
+		}
+	}
 	l.fatal(fmt.Errorf("pebble: "+format, args...))
 }

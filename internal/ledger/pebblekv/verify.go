@@ -1,6 +1,7 @@
 package pebblekv
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -11,6 +12,8 @@ import (
 	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/sstable"
 	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"github.com/quipudb/quipu/internal/ledger/kv"
 )
 
 // View opens the database in dir, which must not be open, and calls read with it. It modifies nothing.
@@ -52,6 +55,25 @@ func (s *Storage) Verify(checkValues func() error) error {
 		err = checkValues()
 	}
 	return markCorrupt(s.opts.Dir, err)
+}
+
+// FindAbsent calls absent with each of the pairs whose key is not stored.
+func (s *Storage) FindAbsent(pairs *kv.Buffer, absent func(key, value []byte)) error {
+	it, err := s.db.NewIter(nil)
+	if err != nil {
+		return err
+	}
+	for _, ref := range pairs.Sorted() {
+		key, value := pairs.At(ref.Pos)
+		found := it.SeekGE(key) && bytes.Equal(it.Key(), key)
+		if it.Error() != nil {
+			break
+		}
+		if !found {
+			absent(key, value)
+		}
+	}
+	return it.Close() // also returns the error of the last seek
 }
 
 // VerifyTable verifies the checksums of an sstable, and returns its size. The state may be open.

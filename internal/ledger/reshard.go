@@ -1,0 +1,309 @@
+package ledger
+
+import (
+	"context"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"math"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"github.com/quipudb/quipu/clients/go/quipu"
+	"github.com/quipudb/quipu/internal/ledger/kv"
+	"github.com/quipudb/quipu/internal/ledger/pebblekv"
+	"github.com/quipudb/quipu/internal/store"
+)
+
+// Resharder distributes the tenants of exported ledgers, the sources, over new ledgers, the targets.
+// It is not safe for concurrent use.
+//
+// Each ledger numbers its own tenants and keyspaces, so a tenant gets new numbers in its target, and
+// its keys are rewritten. The values of names, items and request IDs are copied byte for byte.
+// Revisions, set IDs and the results of retries therefore stay as they are.
+//
+// The caller calls Add for each source, then Finish, and then Export and Check for each target.
+// Memory use grows with the number of tenants, but not with their data.
+type Resharder struct {
+	cfg     ReshardConfig
+	targets []reshardTarget
+}
+
+// ReshardConfig configures a Resharder.
+type ReshardConfig struct {
+	// Sources and Targets are numbers of shards. The embedded store has one.
+	Sources, Targets int
+	// Sorter holds the keys of the targets.
+	Sorter *pebblekv.Sorter
+	// Now is the wall clock. If ResetClock is true, it becomes the log time of all targets.
+	Now        func() time.Time
+	ResetClock bool
+}
+
+// reshardTarget is a ledger that is being built.
+type reshardTarget struct {
+	meta meta
+	// What the sources have reported for the target's tenants.
+	tenants    []TenantReport
+	requestIDs int64
+}
+
+// ErrBadExport means that a source has a key that Export cannot have written.
+var ErrBadExport = errors.New("malformed export")
+
+// ErrClockAhead means that the log time of a source is in the future. A target takes the latest time
+// of its sources, which would expire the names and request IDs of all its tenants early.
+var ErrClockAhead = errors.New("log time is ahead of this machine's clock")
+
+const maxClockLead = time.Minute
+
+// dropAllTenant has no names, but holds the request IDs of KindDropAll. Every shard applies that
+// operation, so every target needs those IDs. Otherwise a retry would drop the newer data too.
+const (
+	dropAllTenant   = ""
+	dropAllTenantID = 1 // in all targets; also its keyspace
+)
+
+// NewResharder returns a Resharder without any data.
+func NewResharder(cfg ReshardConfig) *Resharder {
+	r := &Resharder{cfg: cfg, targets: make([]reshardTarget, cfg.Targets)}
+	for i := range r.targets {
+		r.targets[i].meta = meta{
+			watermark: math.MinInt64, idGeneration: firstIDGeneration,
+			lastTenantID: dropAllTenantID, lastKeyspace: dropAllTenantID,
+		}
+	}
+	return r
+}
+
+// Add verifies and copies a source, whose export has been imported into dir.
+func (r *Resharder) Add(ctx context.Context, source int, dir string, fs vfs.FS) error {
+	return view(ctx, dir, fs, func(disk *pebblekv.Storage, m *meta) error {
+		if lead := time.UnixMilli(m.time).Sub(r.cfg.Now()); lead > maxClockLead && !r.cfg.ResetClock {
+			return fmt.Errorf("%w by %v", ErrClockAhead, lead.Round(time.Second))
+		}
+		report, err := verify(ctx, disk, m)
+		if err != nil {
+			return err
+		}
+		for _, tenant := range report.Tenants {
+			target := &r.targets[store.ShardOf(tenant.Name, r.cfg.Targets)]
+			target.tenants = append(target.tenants, tenant)
+		}
+		c := sourceCopier{
+			Resharder: r, source: source, meta: m, heirs: r.heirsOf(source),
+			byID: make(map[uint64]placement), byKeyspace: make(map[uint64]placement),
+		}
+		for _, target := range c.heirs {
+			r.targets[target].meta.merge(m)
+		}
+		if err := disk.Scan(kv.Family(kv.PrefixTenant), c.copyTenant); err != nil {
+			return err
+		}
+		return disk.Scan(kv.Range{}, func(key, value []byte) error {
+			if err := ctx.Err(); err != nil {
+				return err
+			}
+			return c.copyPair(key, value)
+		})
+	})
+}
+
+// heirsOf returns the targets to which store.ShardOf can assign a tenant of the source. They all need
+// its metadata, because that also covers tenants of which nothing is left, such as their expired IDs.
+func (r *Resharder) heirsOf(source int) (targets []int) {
+	for i := range r.cfg.Targets {
+		hash := source + i*r.cfg.Sources
+		targets = append(targets, hash%r.cfg.Targets)
+	}
+	slices.Sort(targets)
+	return slices.Compact(targets)
+}
+
+// merge makes the metadata of a target cover a source. With the maximums, no number is used again and
+// no forgotten request ID is accepted. TestMergeHasRuleForEachField lists the other fields.
+func (m *meta) merge(source *meta) {
+	m.index = max(m.index, source.index)
+	m.opNumber = max(m.opNumber, source.opNumber)
+	m.lastSetID = max(m.lastSetID, source.lastSetID)
+	m.lastDropAll = max(m.lastDropAll, source.lastDropAll)
+	m.version = max(m.version, source.version)
+
+	m.time = max(m.time, source.time)
+	m.watermark = max(m.watermark, source.watermark)
+	m.idGenerationStart = max(m.idGenerationStart, source.idGenerationStart)
+	m.hasIDGeneration = m.hasIDGeneration || source.hasIDGeneration
+	m.settings.RetentionMs = max(m.settings.RetentionMs, source.settings.RetentionMs)
+	m.settings.MaxClockSkewMs = max(m.settings.MaxClockSkewMs, source.settings.MaxClockSkewMs)
+}
+
+// resetClock sets the log time of a target by the rules of rewindTime. It has nothing to remove or to
+// hide, because each export has omitted the names and request IDs that had expired by its own time.
+func (m *meta) resetClock(now int64) {
+	m.time = now
+	m.watermark = min(m.watermark, now)
+	m.idGenerationStart = min(m.idGenerationStart, now)
+}
+
+// Finish completes the targets.
+func (r *Resharder) Finish() error {
+	for i := range r.targets {
+		m := &r.targets[i].meta
+		if r.cfg.ResetClock {
+			m.resetClock(r.cfg.Now().UnixMilli())
+		}
+		if err := r.cfg.Sorter.Add(i, []byte{kv.PrefixMeta}, m.encode(nil)); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// Export is like the function Export for a target.
+func (r *Resharder) Export(ctx context.Context, target int, emit func(table []byte) error) error {
+	for _, span := range []kv.Range{kv.Family(kv.PrefixOpaque), kv.Family(kv.PrefixUUID), kv.NameData} {
+		if err := r.cfg.Sorter.Export(ctx, target, span, emit); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// Check verifies a target, whose export has been imported into dir, and compares it with the sources.
+func (r *Resharder) Check(ctx context.Context, target int, dir string, fs vfs.FS) error {
+	want := &r.targets[target]
+	slices.SortFunc(want.tenants, func(a, b TenantReport) int { return strings.Compare(a.Name, b.Name) })
+	return view(ctx, dir, fs, func(disk *pebblekv.Storage, m *meta) error {
+		got, err := verify(ctx, disk, m)
+		switch {
+		case err != nil:
+			return err
+		case !slices.Equal(got.Tenants, want.tenants):
+			return errors.New("the totals of its tenants differ from those in the backup")
+		case got.RequestIDs < want.requestIDs: // which omits those of dropAllTenant
+			return fmt.Errorf("it has %d of its %d request IDs", got.RequestIDs, want.requestIDs)
+		}
+		return nil
+	})
+}
+
+// sourceCopier rewrites the keys of one source.
+type sourceCopier struct {
+	*Resharder
+	source int
+	meta   *meta
+	heirs  []int
+	// The placement of each tenant, by its numbers in the source.
+	byID, byKeyspace map[uint64]placement
+	key              []byte // a buffer
+}
+
+// placement is a tenant's target, and its numbers there.
+type placement struct {
+	target       int
+	id, keyspace uint64
+}
+
+func (c *sourceCopier) copyTenant(key, value []byte) error {
+	name := string(key[1:])
+	t, err := decodeTenantValue(value)
+	if err != nil {
+		return fmt.Errorf("tenant %q: %w", name, err)
+	}
+	if name == dropAllTenant {
+		c.byID[t.id] = placement{id: dropAllTenantID}
+		t = tenantState{id: dropAllTenantID, keyspace: dropAllTenantID}
+		return c.addToHeirs(key, appendTenantValue(nil, &t))
+	}
+	if store.ShardOf(name, c.cfg.Sources) != c.source {
+		return fmt.Errorf("%w: tenant %q belongs to another shard", ErrBadExport, name)
+	}
+
+	target := store.ShardOf(name, c.cfg.Targets)
+	m := &c.targets[target].meta
+	m.lastTenantID++
+	m.lastKeyspace++
+	to := placement{target, m.lastTenantID, m.lastKeyspace | t.keyspace&reservedKeyspaceBit}
+	c.byID[t.id] = to
+	if t.keyspace < c.meta.firstLiveKeyspace {
+		t.names = nameCounts{} // dropAll has left the counts
+	} else {
+		c.byKeyspace[t.keyspace] = to
+	}
+	if !quipu.IsReserved(name) {
+		m.userNames.all += t.names.all
+		m.userNames.hidden += t.names.hidden
+	}
+	t.id, t.keyspace = to.id, to.keyspace
+	return c.cfg.Sorter.Add(target, key, appendTenantValue(nil, &t))
+}
+
+// copyPair must follow copyTenant for all tenants. A key that it does not know is an error, because
+// leaving it out would lose data.
+func (c *sourceCopier) copyPair(key, value []byte) error {
+	if len(key) == 0 {
+		return unknownKey(key)
+	}
+	switch key[0] {
+	case kv.PrefixMeta, kv.PrefixTenant:
+		return nil
+	case kv.PrefixName, kv.PrefixItem:
+		return c.copyToKeyspace(key, value, 1)
+	case kv.PrefixExpiry:
+		return c.copyToKeyspace(key, value, 1+8)
+	case kv.PrefixOpaque, kv.PrefixUUID:
+		return c.copyID(key, value)
+	}
+	return unknownKey(key)
+}
+
+func unknownKey(key []byte) error {
+	return fmt.Errorf("%w: the key %.64q belongs to no tenant", ErrBadExport, key)
+}
+
+// copyToKeyspace copies a pair whose key has a keyspace at the given offset.
+func (c *sourceCopier) copyToKeyspace(key, value []byte, offset int) error {
+	if len(key) < offset+8 {
+		return unknownKey(key)
+	}
+	to, ok := c.byKeyspace[binary.BigEndian.Uint64(key[offset:])]
+	if !ok {
+		return unknownKey(key)
+	}
+	c.key = append(c.key[:0], key...)
+	binary.BigEndian.PutUint64(c.key[offset:], to.keyspace)
+	return c.cfg.Sorter.Add(to.target, c.key, value)
+}
+
+func (c *sourceCopier) copyID(key, value []byte) error {
+	id, _, tenant, name, err := decodeIDKey(key)
+	to, ok := c.byID[tenant]
+	if err != nil || !ok {
+		return unknownKey(key)
+	}
+	if id.IsUUIDv7 {
+		// Generations hide the IDs that were forgotten before a rewind. An export has none of those.
+		const generation = 0
+		c.key = appendUUIDKey(c.key[:0], generation, to.id, id.Ordinal, id.Key, name)
+	} else {
+		age := c.meta.idGeneration - binary.BigEndian.Uint64(key[1:]) // 0 or 1
+		c.key = appendOpaqueKey(c.key[:0], firstIDGeneration-age, to.id, id.Ordinal, id.Key, name)
+	}
+	if to.id == dropAllTenantID {
+		return c.addToHeirs(c.key, value)
+	}
+	c.targets[to.target].requestIDs++
+	return c.cfg.Sorter.Add(to.target, c.key, value)
+}
+
+func (c *sourceCopier) addToHeirs(key, value []byte) error {
+	for _, target := range c.heirs {
+		if err := c.cfg.Sorter.Add(target, key, value); err != nil {
+			return err
+		}
+	}
+	return nil
+}
