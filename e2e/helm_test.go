@@ -434,6 +434,7 @@ func TestHelmChartOptionalResources(t *testing.T) {
 		"backup.claimName=b,backup.tokenSecretName=b,backup.upload.image=rclone,backup.upload.securityContext.readOnlyRootFilesystem=false": {
 			`"readOnlyRootFilesystem":false`, `"drop":["ALL"]`,
 		},
+		"readOnly=true": {"- --read-only"},
 	} {
 		renderChart(t, secured+values)
 		out, _ := helm("template", chartDir, "--set", secured+values)

@@ -243,3 +243,13 @@ func TestBackupTimeNotRecorded(t *testing.T) {
 	defer server.Close()
 	expectExit(t, "backup --dir "+t.TempDir()+" --server "+server.URL, 0, "could not record its time")
 }
+
+func TestBackupOfReadOnlyNode(t *testing.T) {
+	t.Setenv("QUIPU_READ_ONLY", "true")
+	addr := startNode(t)
+	run(t, "backup --dir "+t.TempDir(), 0)
+	if lastBackupTime(t, addr) == 0 {
+		t.Error("the time of the backup was not recorded")
+	}
+	expectOutput(t, "health", "read-only")
+}

@@ -15,6 +15,8 @@ import (
 
 	"github.com/quipudb/quipu/clients/go/client"
 	"github.com/quipudb/quipu/clients/go/quipu"
+	"github.com/quipudb/quipu/clients/go/transport"
+	"github.com/quipudb/quipu/internal/wire"
 )
 
 // serverFlags are shared by all commands that contact a server.
@@ -146,5 +148,17 @@ type healthCmd struct{ tenantFlags }
 // Run waits for at most two seconds, because health checkers do their own retries.
 func (c *healthCmd) Run(ctx context.Context) error {
 	c.Timeout = min(c.Timeout, 2*time.Second)
-	return c.checkReady(ctx)
+	cl, err := c.client()
+	if err != nil {
+		return err
+	}
+	var response transport.Text
+	request := transport.Request{Method: http.MethodGet, Path: "/readyz"}
+	if _, err := cl.Transport().Do(ctx, request, nil, &response); err != nil {
+		return c.endpoint().explain(err)
+	}
+	if strings.Contains(string(response), wire.ReadOnlyLine) {
+		fmt.Print(wire.ReadOnlyLine)
+	}
+	return nil
 }

@@ -49,6 +49,7 @@ type apiFlags struct {
 	HTTP          string        `help:"HTTP listen address." env:"QUIPU_HTTP" default:"127.0.0.1:8080" placeholder:"ADDR"`
 	RESP          string        `help:"Redis protocol listen address." env:"QUIPU_RESP" default:"127.0.0.1:6380" placeholder:"ADDR"`
 	Flush         string        `help:"Allow FLUSHDB, FLUSHALL and tenant deletion." env:"QUIPU_FLUSH" enum:"on,off" default:"on" reload:""`
+	ReadOnly      bool          `help:"Serve reads and backups, and reject writes as retryable." env:"QUIPU_READ_ONLY"`
 	PortableRESP  bool          `help:"Use a goroutine per Redis connection instead of an event loop." env:"QUIPU_PORTABLE_RESP"`
 	Deadline      time.Duration `help:"Time limit for each request." env:"QUIPU_DEADLINE" default:"5s"`
 	ShutdownDelay time.Duration `help:"Time to keep serving after SIGTERM while /readyz fails." env:"QUIPU_SHUTDOWN_DELAY" default:"0s"`
@@ -148,7 +149,7 @@ func (c *serveCmd) nodeConfig(logger *slog.Logger) (node.Config, error) {
 		RequestIDRetention: c.RequestIDRetention, MaxClockSkew: c.MaxClockSkew, Deadline: c.Deadline,
 		MemoryBytes: memory, CacheBytes: testCacheBytes(), SegmentBytes: int64(c.Segment), MinFreeSpaceBytes: int64(c.MinFreeSpace),
 		Cluster: cluster, Detection: detect, HealthInterval: c.HealthInterval, DeadAfter: c.DeadAfter, FailureTimeout: c.FailureTimeout,
-		MaxDowntime: c.MaxDowntime, TrustWallClock: c.TrustWallClock,
+		MaxDowntime: c.MaxDowntime, TrustWallClock: c.TrustWallClock, ReadOnly: c.ReadOnly,
 		ScrubInterval: c.ScrubInterval, ClockOffset: clockOffset, Logger: logger,
 		TenantRateLimit: limit.PerTenant(c.TenantRateLimit), TenantMaxNames: limit.PerTenant(c.TenantMaxNames),
 		TLSCertFile: c.TLSCert, TLSKeyFile: c.TLSKey, Access: node.Access(c.accessFlags), Metering: metering,

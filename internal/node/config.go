@@ -30,6 +30,10 @@ type Config struct {
 	Access Access
 	// AllowFlush enables tenant deletion and the Redis commands FLUSHDB and FLUSHALL.
 	AllowFlush bool
+	// ReadOnly makes the API servers reject writes. The store still commits those of other nodes, the
+	// node counters and the IDs of backups. It cannot be reloaded, so that a node that reports it has
+	// no write left to acknowledge.
+	ReadOnly bool
 	// RequestIDRetention is how long request IDs are remembered.
 	RequestIDRetention time.Duration
 	// MaxClockSkew is how far in the future a request ID's timestamp may be.

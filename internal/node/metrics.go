@@ -114,6 +114,7 @@ const (
 func (n *Node) collectIdentity(emit emitFunc) {
 	emit("quipu_cluster_info", "Always 1, labeled with the cluster ID.", gauge, 1, "id", n.store.info().Cluster)
 	emit("quipu_uptime_seconds", "Time since the node started, by the monotonic clock.", gauge, time.Since(n.startTime).Seconds())
+	emit("quipu_read_only", "1 if the node was started with --read-only.", gauge, boolToFloat(n.cfg.ReadOnly))
 }
 
 // collectPool reports group commit statistics, and the rejections by per-tenant limits.

@@ -187,6 +187,9 @@ func (n *Node) open(ctx context.Context) (err error) {
 // Start starts serving in the background. The node serves until Stop is called or it fails; see
 // Failed.
 func (n *Node) Start(context.Context) error {
+	if n.cfg.ReadOnly {
+		n.logger.Warn("node is read-only; rejecting writes from clients")
+	}
 	n.meter.Start(n.pool)
 	n.servers.Go(func() { n.serverExited("RESP", n.resp.Serve(n.respListener)) })
 	n.servers.Go(func() { n.serverExited("HTTP", n.http.Serve(n.httpListener)) })

@@ -19,7 +19,7 @@ func (n *Node) respConfig() respapi.Config {
 		Limits:  &n.limits,
 		Cursors: n.cursors, Deadline: n.cfg.Deadline, Node: n.cfg.NodeName, Version: n.cfg.Version, Logger: n.logger,
 		Observe: n.metrics.observeBurst, TLS: n.tls, Memory: n.memory,
-		Degraded: n.store.Degraded,
+		Degraded: n.store.Degraded, ReadOnly: n.cfg.ReadOnly,
 	}
 }
 
@@ -29,7 +29,7 @@ func (n *Node) httpConfig() httpapi.Config {
 		Backend: n.pool, Ready: n.Ready, Status: n.status, RequestIDs: n.requestIDs,
 		Cluster: clusterAdmin{n.store, n.backupRecord(), n.leases}, ClusterID: n.store.info().Cluster,
 		Metrics: n.metrics.handler(), Dashboard: dashboard.Handler(), Observe: n.metrics.observeRequest, TLS: n.tls,
-		Limits: &n.limits, Memory: n.memory, Metering: n.cfg.Metering,
+		Limits: &n.limits, Memory: n.memory, Metering: n.cfg.Metering, ReadOnly: n.cfg.ReadOnly,
 		Deadline: n.cfg.Deadline, RequestIDRetention: n.cfg.RequestIDRetention, Logger: n.logger,
 	}
 }
@@ -65,7 +65,7 @@ func (n *Node) status(ctx context.Context) wire.NodeStatus {
 	s := wire.NodeStatus{
 		Node: n.cfg.NodeName, Version: n.cfg.Version, StoreInfo: n.store.info(), Ready: true,
 		HTTP: n.HTTPAddr(), RESP: n.RESPAddr(), Operations: ps.Ops, Queued: ps.QueuedOps,
-		Counters: counters,
+		Counters: counters, ReadOnly: n.cfg.ReadOnly,
 	}
 	if err != nil {
 		s.Reason = "cannot read node counters: " + err.Error()

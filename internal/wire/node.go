@@ -42,6 +42,7 @@ type NodeStatus struct {
 	Version string `json:"version" doc:"Quipu version."`
 	StoreInfo
 	Ready      bool          `json:"ready"`
+	ReadOnly   bool          `json:"readOnly" doc:"Whether the node was started with --read-only."`
 	Reason     string        `json:"reason,omitempty" doc:"Why the node is not ready, or why this status is incomplete."`
 	HTTP       string        `json:"http" doc:"HTTP listen address."`
 	RESP       string        `json:"resp" doc:"Redis protocol listen address."`
@@ -49,6 +50,9 @@ type NodeStatus struct {
 	Queued     int           `json:"queued" doc:"Operations waiting in the queue."`
 	Counters   []NodeCounter `json:"counters" doc:"Node counters: durable statistics about this node."`
 }
+
+// ReadOnlyLine is part of a read-only node's response to GET /readyz.
+const ReadOnlyLine = "read-only\n"
 
 // StoreInfo describes a node's store.
 type StoreInfo struct {

@@ -117,6 +117,8 @@ const (
 	// CodeShardStopped means that the database has lost acknowledged writes of the tenant's shard. The shard stays
 	// stopped until an operator accepts the loss.
 	CodeShardStopped Code = 39
+	// CodeReadOnly means that the node rejects writes, because it was started with --read-only.
+	CodeReadOnly Code = 40
 
 	// CodeUnknown means that the operation was sent but no result arrived. It may have been applied.
 	CodeUnknown Code = 64
@@ -164,6 +166,7 @@ var codeTexts = map[Code]struct{ name, text string }{
 
 	CodeUnavailable:  {"unavailable", "this node cannot reach the database or the node that owns the tenant; nothing was applied"},
 	CodeShardStopped: {"shard-stopped", "the tenant's shard is stopped because the database lost writes; nothing was applied"},
+	CodeReadOnly:     {"read-only", "the node was started with --read-only; nothing was applied"},
 
 	CodeQuotaExceeded:     {"quota-exceeded", "the amount exceeds the remainder of the quota; nothing was consumed"},
 	CodeNoReservation:     {"no-reservation", "the reservation does not exist"},
@@ -280,6 +283,7 @@ var (
 	ErrNoMajority   = &Error{Code: CodeNoMajority}
 	ErrUnavailable  = &Error{Code: CodeUnavailable}
 	ErrShardStopped = &Error{Code: CodeShardStopped}
+	ErrReadOnly     = &Error{Code: CodeReadOnly}
 	ErrUnknown      = &Error{Code: CodeUnknown}
 
 	ErrQuotaExceeded     = &Error{Code: CodeQuotaExceeded}

@@ -70,6 +70,9 @@ type Entry struct {
 	maybeApplied bool // an attempt has an unknown outcome
 }
 
+// Text receives a response of [Transport.Do] that is not JSON.
+type Text string
+
 // Do sends a request that is safe to repeat. It encodes body, and decodes a successful response into response, unless they
 // are nil. The error is as for Entry.Err. repeated is true if an earlier attempt may have been applied too.
 func (t *Transport) Do(ctx context.Context, r Request, body, response any) (repeated bool, err error) {
@@ -83,7 +86,9 @@ func (t *Transport) Do(ctx context.Context, r Request, body, response any) (repe
 		if r.ResponseField != "" && !hasField(payload, r.ResponseField) {
 			return Malformed(payload)
 		}
-		if response != nil && json.Unmarshal(payload, response) != nil {
+		if text, ok := response.(*Text); ok {
+			*text = Text(payload)
+		} else if response != nil && json.Unmarshal(payload, response) != nil {
 			return Malformed(payload)
 		}
 		return nil

@@ -132,5 +132,7 @@ extraLabels: {}
 
 clusterDomain: cluster.local
 logFormat: json
+# Rejects writes, for a move to another cluster. Changing it restarts the pods one at a time.
+readOnly: false
 # Further flags for "quipu serve", such as --flush=off.
 extraArgs: []

@@ -101,6 +101,10 @@ var statusByCode = map[quipu.Code]int{
 	quipu.CodeShardStopped: http.StatusServiceUnavailable,
 	quipu.CodeUnknown:      http.StatusGatewayTimeout,
 
+	// After a 503, NGINX would mark the node as failed. HAProxy would retry, and clients would then
+	// have to report the outcome as unknown.
+	quipu.CodeReadOnly: http.StatusInsufficientStorage,
+
 	quipu.CodeQuotaExceeded:     http.StatusConflict, // not 429, after which many HTTP clients sleep and retry
 	quipu.CodeNoQuota:           http.StatusNotFound,
 	quipu.CodeReservationOpen:   http.StatusConflict,

@@ -98,7 +98,7 @@ func (s *Server) routeTable() []route {
 		quotaAPI{e, quota.Service{Backend: e.backend, Config: &cfg.Metering}}.routes(),
 		scrapeAPI{e, cfg.Backend}.routes(),
 		otlpAPI{s.otlp, cfg.Limits, e.gate}.routes(),
-		statusAPI{s.gatekeeper, cfg.Ready, cfg.Status, cfg.Cluster}.routes(),
+		statusAPI{s.gatekeeper, cfg.Ready, cfg.Status, cfg.Cluster, cfg.ReadOnly}.routes(),
 		pprofRoutes(),
 	)
 	table = append(table, route{
@@ -135,6 +135,9 @@ func (s *Server) newHandler(table []route) http.Handler {
 	for _, r := range table {
 		pattern := r.method + " " + r.path
 		handler := r.withQueryCheck()
+		if s.cfg.ReadOnly && r.alwaysWrites() {
+			handler = rejectWrite
+		}
 		if r.rule != auth.Public && !r.rule.IsAdmin() && !r.monitoring {
 			handler = s.withConcurrencyLimit(handler)
 		}

@@ -55,6 +55,8 @@ type Config struct {
 	AllowedHosts []string
 	// AllowFlush reports whether tenants may be deleted. If it is nil, they may not.
 	AllowFlush func() bool
+	// ReadOnly makes writes to tenants fail with quipu.CodeReadOnly. It does not affect Cluster.
+	ReadOnly bool
 	// Ready returns nil if the node can serve requests, and the reason otherwise.
 	Ready func() error
 	// Status returns the response of GET /v1/status.
@@ -135,6 +137,9 @@ func New(cfg Config) (*Server, error) {
 	s.largeRequests = newConcurrencyLimiter(minLargeLimit, cfg.Deadline)
 	s.otherClusterLog.Interval = time.Minute
 	s.cfg.Backend = failStopBackend{cfg.Backend, &s.failStop}
+	if cfg.ReadOnly {
+		s.cfg.Backend = readOnlyBackend{s.cfg.Backend}
+	}
 	s.executor = &executor{
 		backend: newCheckedBackend(s.cfg.Backend), limits: cfg.Limits, gate: newDecodeGate(cfg.Deadline),
 		deadline: cfg.Deadline, idRetention: cfg.RequestIDRetention,

@@ -16,6 +16,7 @@ type statusAPI struct {
 	ready      func() error
 	status     func(context.Context) wire.NodeStatus
 	cluster    Cluster
+	readOnly   bool
 }
 
 func (a statusAPI) routes() []route {
@@ -89,6 +90,9 @@ func (a statusAPI) handleReadyz(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	w.Write([]byte("ready\n"))
+	if a.readOnly {
+		w.Write([]byte(wire.ReadOnlyLine))
+	}
 	// A clock problem affects all nodes at once, so failing the check would only cause an outage.
 	// A load balancer's check names the cluster. It skips the warning, which needs a lock in the store.
 	if a.cluster != nil && detailed && !r.URL.Query().Has(clusterParam.name) {

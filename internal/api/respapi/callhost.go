@@ -28,6 +28,8 @@ type callState struct {
 	keys     []string
 	declared map[string]bool // an index of keys, which is built only if there are many
 	listings txSource
+
+	writeDenied bool // access has stopped a command
 }
 
 func newCallHost(commands commandTable) *callHost {
@@ -84,6 +86,7 @@ func (h *callHost) execute(args [][]byte) (errText string) {
 	case !c.runsInCall():
 		return "ERR This Redis command is not allowed from script"
 	case c.flags&cmdWrite != 0 && h.access != mayWrite:
+		h.writeDenied = true
 		return h.access.errorText()
 	case c.list != nil:
 		if name := unsafeString(args[1]); quipu.IsValidName(name) && !h.isDeclared(name) {

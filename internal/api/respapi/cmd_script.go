@@ -52,6 +52,7 @@ const (
 	readOnlyTenant
 	afterDeniedLogin
 	afterDeniedSelect
+	readOnlyNode
 )
 
 // errorText returns the error text for a write, or "" if writes are allowed.
@@ -63,6 +64,8 @@ func (a writeAccess) errorText() string {
 		return "ERR The user executing the script can't run this command or subcommand"
 	case readOnlyTenant:
 		return codeText(quipu.CodeReserved)
+	case readOnlyNode:
+		return codeText(quipu.CodeReadOnly)
 	case afterDeniedLogin:
 		return "NOAUTH the last AUTH failed; writes are rejected until AUTH succeeds"
 	case afterDeniedSelect:
@@ -123,6 +126,9 @@ func planEval(proc procedure, access writeAccess) controlFunc {
 		access := access
 		if access == mayWrite {
 			access = d.client.scriptAccess()
+		}
+		if access == mayWrite && d.server.cfg.ReadOnly {
+			access = readOnlyNode
 		}
 		if !d.planner.requestID.IsZero() && access != mayWrite {
 			return access.errorText() // storing the request ID is a write

@@ -24,6 +24,7 @@ type transaction struct {
 
 	hasSelect  bool // SELECT is among the commands
 	hasListing bool // a barrier command, such as HGETALL, is among the commands
+	hasWrite   bool // a command that always writes is among the commands
 }
 
 // queue copies a command into the transaction. It returns the memory that is needed to hold the
@@ -52,6 +53,7 @@ func (t *transaction) queue(c *command, args [][]byte) (memory int, errText stri
 	t.bytes += bytes
 	t.hasSelect = t.hasSelect || c.name == "select"
 	t.hasListing = t.hasListing || c.isBarrier()
+	t.hasWrite = t.hasWrite || c.alwaysWrites()
 
 	memory = commandBytes(len(args)) + 3*bytes
 	if c.flags&(cmdRead|cmdWrite) == 0 {
@@ -94,6 +96,9 @@ func planExec(d *dispatcher, _ [][]byte) string {
 	c.endTransaction()
 	if txn.aborted {
 		return "EXECABORT Transaction discarded because of previous errors."
+	}
+	if txn.hasWrite && d.server.cfg.ReadOnly {
+		return codeText(quipu.CodeReadOnly) // not EXECABORT, which clients do not retry
 	}
 
 	// Planning a command such as SELECT changes the settings at once, but the transaction may still

@@ -72,6 +72,9 @@ const (
 	cmdScript                           // runs a script, whose keys follow their number
 )
 
+// alwaysWrites reports whether c is a write other than a script, which may only read.
+func (c *command) alwaysWrites() bool { return c.flags&(cmdWrite|cmdScript) == cmdWrite }
+
 // runsInCall reports whether an Evaluator can run c, as part of a script or a transaction. That
 // holds for the data commands whose first argument is a key, and for a few others.
 func (c *command) runsInCall() bool {

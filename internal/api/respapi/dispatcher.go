@@ -209,6 +209,9 @@ func (d *dispatcher) queue(c *command, args [][]byte) {
 
 // plan calls the function that plans c, which must not be a barrier.
 func (d *dispatcher) plan(c *command, args [][]byte) string {
+	if d.server.cfg.ReadOnly && c.alwaysWrites() {
+		return codeText(quipu.CodeReadOnly)
+	}
 	if c.plan != nil {
 		return c.plan(&d.planner, args)
 	}

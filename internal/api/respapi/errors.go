@@ -41,6 +41,7 @@ var codeTexts = map[quipu.Code]string{
 
 	quipu.CodeUnavailable:  "TRYAGAIN this node cannot reach the database or the node that owns the tenant; the command was not applied",
 	quipu.CodeShardStopped: "TRYAGAIN the tenant's shard is stopped because the database lost writes; the command was not applied",
+	quipu.CodeReadOnly:     "TRYAGAIN the node was started with --read-only; the command was not applied",
 }
 
 func codeText(c quipu.Code) string {

@@ -50,6 +50,9 @@ func (e *Evaluator) Evaluate(dst []byte, tenant string, call *store.Call, tx sto
 
 	commit, errText := ev.run(call.Input)
 	switch {
+	case ev.host.writeDenied && ev.host.access == readOnlyNode:
+		// The script may have caught the error, but its client must still retry.
+		errText = readOnlyNode.errorText()
 	case ev.host.listings.failed:
 		errText = "ERR " + errListingLimit.Error()
 	case len(ev.reply.buf)-len(dst) > limit.EffectsBytes:

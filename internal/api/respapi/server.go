@@ -81,6 +81,8 @@ type Config struct {
 	Cursors *cursor.Table
 	// AllowFlush reports whether FLUSHDB and FLUSHALL are enabled. If it is nil, they are not.
 	AllowFlush func() bool
+	// ReadOnly makes writes fail with TRYAGAIN.
+	ReadOnly bool
 	// Degraded, if set, reports whether the node is degraded, which makes PING fail. It must not block.
 	Degraded func() bool
 	// Observe, if set, receives the time from parsing a burst until its results are available, for each

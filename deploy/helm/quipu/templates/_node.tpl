@@ -75,6 +75,9 @@ spec:
         {{- end }}
         - --shutdown-delay=5s
         - --log-format={{ .Values.logFormat }}
+        {{- if .Values.readOnly }}
+        - --read-only
+        {{- end }}
         {{- include "quipu.elements" .Values.extraArgs | nindent 8 }}
       ports:
         - {name: http, containerPort: 8080}
