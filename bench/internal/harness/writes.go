@@ -75,8 +75,10 @@ func (w Writes) Pipelines(queue func(conn *loadgen.RESPConn, key string)) Client
 
 // HTTP returns a client that sends one HTTP request for each batch. It repeats a failed request with the same
 // IDs. If the server rejects a write within a batch for good, verification reports it as missing.
-func (w Writes) HTTP(int) Client {
-	conn := w.Target.DialHTTP()
+func (w Writes) HTTP(int) Client { return w.HTTPOn(w.Target.DialHTTP()) }
+
+// HTTPOn is like HTTP, but uses conn instead of the target. Clients that take turns may share conn.
+func (w Writes) HTTPOn(conn *HTTPConn) Client {
 	var body []byte
 	return w.Client(conn.Close, func(names []int) (applied, rejected int, err error) {
 		var path string
