@@ -27,13 +27,19 @@ func startCassandra() *h.Service {
 	return database
 }
 
-// startOnCassandra starts nodes on a new keyspace.
-func startOnCassandra(b *h.Build, nodes int, flags ...string) *h.Cluster {
+// newKeyspace creates an empty store on Cassandra, and returns the flags that select it.
+func newKeyspace(b *h.Build) []string {
 	db := startCassandra()
 	keyspace := fmt.Sprintf("bench_%08x", rand.Uint32())
 	store := []string{"--store", "cassandra", "--cassandra-hosts", db.Addr, "--cassandra-keyspace", keyspace}
 	h.Run(append([]string{b.Binary, "store", "init", "--cassandra-replication", "1"}, store...)...)
-	return b.Start(h.Options{Nodes: nodes, Flags: append(store, flags...), Database: db})
+	return store
+}
+
+// startOnCassandra starts nodes on a new keyspace.
+func startOnCassandra(b *h.Build, nodes int, flags ...string) *h.Cluster {
+	flags = append(newKeyspace(b), flags...)
+	return b.Start(h.Options{Nodes: nodes, Flags: flags, Database: startCassandra()})
 }
 
 // cassandra compares one node on Cassandra with one on the embedded store.

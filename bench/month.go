@@ -24,8 +24,9 @@ import (
 // month measures the CPU time and disk space per event, and the time of reports. Each case restarts its server after
 // the first events, because a new node knows that it has no stored IDs or rollups, and never looks for them.
 func month(b *h.Build) {
-	b.Case("server=quipu", func() h.Metrics { return monthOfCalls().onQuipu(b) })
-	b.Reference("server=postgres", func() h.Metrics { return monthOfCalls().onPostgres() })
+	const calls = 500_000
+	b.Case("server=quipu", func() h.Metrics { return monthOfCalls(calls).onQuipu(b) })
+	b.Reference("server=postgres", func() h.Metrics { return monthOfCalls(calls).onPostgres() })
 }
 
 const billedDays = 31
@@ -38,21 +39,21 @@ type monthLoad struct {
 	busiest       string // the customer with the most events
 }
 
-func randomCustomers(rng *rand.Rand) []string {
-	customers := make([]string, h.Size(100_000))
+func randomCustomers(rng *rand.Rand, count int) []string {
+	customers := make([]string, count)
 	for i := range customers {
 		customers[i] = fmt.Sprintf("cus_%012x", rng.Uint64N(1<<48))
 	}
 	return customers
 }
 
-// monthOfCalls returns 31 days of an API company, in order of time: 500,000 calls with two events each. Most of the
+// monthOfCalls returns 31 days of an API company, in order of time. Each call has two events. Most of the
 // customers are rarely active.
-func monthOfCalls() monthLoad {
+func monthOfCalls(calls int) monthLoad {
 	rng := rand.New(rand.NewPCG(1, 1))
-	customers := randomCustomers(rng)
+	customers := randomCustomers(rng, h.Size(calls/5))
 	callers := slices.Clone(customers)
-	for len(callers) < h.Size(500_000) {
+	for len(callers) < h.Size(calls) {
 		callers = append(callers, customers[int(float64(len(customers))*math.Pow(rng.Float64(), 3))])
 	}
 	rng.Shuffle(len(callers), func(i, j int) { callers[i], callers[j] = callers[j], callers[i] })

@@ -10,6 +10,7 @@ import (
 	"strconv"
 	"strings"
 	"syscall"
+	"time"
 
 	"github.com/quipudb/quipu/internal/network/freeport"
 )
@@ -114,6 +115,19 @@ func (p *Process) PeakMiB() float64 {
 		return 0
 	}
 	return Must(strconv.ParseFloat(string(match[1]), 64)) / 1024
+}
+
+// Wait waits for the process to succeed, and returns its peak resident memory. It polls for that,
+// because the figure that Linux reports at exit includes the parent's memory before the exec.
+func (p *Process) Wait() (peakMiB float64) {
+	for !p.hasExited() {
+		peakMiB = max(peakMiB, p.PeakMiB())
+		time.Sleep(10 * time.Millisecond)
+	}
+	if !p.state.Success() {
+		Fatalf("a command ended with %v: see %s", p.state, p.log)
+	}
+	return peakMiB
 }
 
 // CPUSeconds returns the user and system CPU time of the process. After its exit, that includes its children.
