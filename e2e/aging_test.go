@@ -3,6 +3,7 @@
 package e2e
 
 import (
+	"encoding/json"
 	"fmt"
 	"io/fs"
 	"os"
@@ -14,7 +15,6 @@ import (
 	"time"
 
 	"github.com/quipudb/quipu/internal/ledger/backupfile"
-	"github.com/quipudb/quipu/internal/tool/admin"
 )
 
 // The longest retention is 90 days after the end of a month, so the data stops growing in the fifth month.
@@ -139,12 +139,11 @@ func (w *agingWorkload) measure(backups backupfile.Dir) map[string]int {
 	_, err = fmt.Sscan(rest, &rss)
 	w.must(err)
 
-	names := 0
-	for _, c := range w.clients {
-		names += count(w, c.Counters(w.t.Context(), "")) + count(w, admin.WithHidden(c).Counters(w.t.Context(), "")) +
-			count(w, admin.WithHidden(c).Sets(w.t.Context())) + count(w, admin.WithHidden(c).Hashes(w.t.Context()))
-	}
-	return map[string]int{"names": names, "backup": treeKiB(files[len(files)-1].Path), "heap": n.liveHeap() >> 10, "rss": rss}
+	backup := files[len(files)-1].Path
+	var report backupfile.Report
+	w.must(json.Unmarshal([]byte(n.mustRun("verify", backup, "--json")), &report))
+	names := int(report.State.Names + report.State.HiddenNames)
+	return map[string]int{"names": names, "backup": treeKiB(backup), "heap": n.liveHeap() >> 10, "rss": rss}
 }
 
 // treeKiB returns the size of a file, or of the files in a directory. It ignores files that disappear.

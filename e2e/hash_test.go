@@ -8,8 +8,8 @@ import (
 	"testing"
 )
 
-// TestHashesSurviveBackupAndMigration checks that hashes, renamed names, their expiry and their request IDs are copied.
-func TestHashesSurviveBackupAndMigration(t *testing.T) {
+// TestHashesSurviveRestore checks that hashes, renamed names, their expiry and their request IDs are copied.
+func TestHashesSurviveRestore(t *testing.T) {
 	const requests = "QUIPU.ONCE a HINCRBYFLOAT old f 0.25;QUIPU.ONCE b EXPIRE old 100000;QUIPU.ONCE c RENAME old hash"
 	const replies = "$4 0.25 :1 +OK"
 	origin, restored := newServer(t), newServer(t)
@@ -37,10 +37,7 @@ func TestHashesSurviveBackupAndMigration(t *testing.T) {
 	check(restored)
 
 	onOneTableStore(t, func(t *testing.T, db database) {
-		target := db.startCluster(t, 1, 2).nodes[0]
-		out := origin.mustRun("migrate", "--from", origin.httpAddr, "--to", target.httpAddr, "--settle-time", "0s")
-		checkContains(t, out, "1 counters, 1 sets with 1 items, 1 hashes with 2 fields")
-		check(target)
+		check(db.startRestored(t, backup, 2))
 	})
 }
 

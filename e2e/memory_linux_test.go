@@ -223,7 +223,7 @@ func (m *memoryTest) sendExpandingRequests(t *testing.T) {
 		members.WriteString(`"` + strconv.FormatInt(i, 36) + `":0,`)
 	}
 	m.open(t, m.httpAddr, 60,
-		post("/v1/request-ids", `{"ids":[`+strings.Repeat("{},", size/3)+"{}]}"),
+		post("/v1/tenants/default/quota-batch", `{"requests":[`+strings.Repeat("{},", size/3)+"{}]}"),
 		post("/v1/batch", `[{"op":"`+strings.Repeat("\x7f", size)+`"}]`),
 		post("/v1/batch", `[{"`+strings.Repeat("~", size)+`":1}]`),
 		post("/items", `[{`+members.String()+`"":0}]`),

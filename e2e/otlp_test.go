@@ -11,7 +11,7 @@ import (
 	"time"
 )
 
-// TestOTLPStateIsCopied checks that backup, restore and migration preserve the deduplication of OTLP points. The
+// TestOTLPStateIsCopied checks that backup and restore preserve the deduplication of OTLP points. The
 // data moves from one store to the next. On each, all earlier requests must change nothing, and the next request
 // must add only its increase.
 func TestOTLPStateIsCopied(t *testing.T) {
@@ -37,27 +37,26 @@ func TestOTLPStateIsCopied(t *testing.T) {
 			}
 			check("after new requests")
 		}
-		migrate := func(from, to *server) {
-			from.mustRun("migrate", "--from", "http://"+from.httpAddr, "--to", "http://"+to.httpAddr, "--settle-time", "0s")
+		backUp := func(s *server) string {
+			backup := filepath.Join(t.TempDir(), "backup.tar")
+			s.mustRun("backup", backup)
+			return backup
 		}
 
 		origin, restored, last := newServer(t), newServer(t), newServer(t)
 		origin.start()
 		continueOn("origin", origin)
 
-		backup := filepath.Join(t.TempDir(), "backup.tar")
-		origin.mustRun("backup", backup)
-		origin.mustRun("restore", backup, "--data", restored.dir, "--node", restored.name)
+		origin.mustRun("restore", backUp(origin), "--data", restored.dir, "--node", restored.name)
 		restored.start()
 		continueOn("restored backup", restored)
 
-		tableNode := db.startCluster(t, 1, 4).nodes[0]
-		migrate(restored, tableNode)
-		continueOn("migrated to the table store", tableNode)
+		tableNode := db.startRestored(t, backUp(restored), 4)
+		continueOn("moved to the table store", tableNode)
 
+		last.mustRun("restore", backUp(tableNode), "--data", last.dir, "--node", last.name)
 		last.start()
-		migrate(tableNode, last)
-		continueOn("migrated back", last)
+		continueOn("moved back", last)
 	})
 }
 

@@ -99,8 +99,7 @@ func (w *quotaWorker) observeAll() {
 // sendAlone uses one of the routes that take a single quota request. key is its request ID, if it needs one.
 func sendAlone(t *testing.T, c *quipuclient.Client, method, route, key string, body map[string]any, response any) error {
 	request := transport.Request{Method: method, Path: "/v1/tenants/default/" + route, ID: key}
-	_, err := c.Transport().Do(t.Context(), request, body, response)
-	return err
+	return c.Transport().Do(t.Context(), request, body, response)
 }
 
 // useOwnQuota consumes the worker's own quota, which must count exactly once. It sometimes sets or deletes that quota.
@@ -306,10 +305,10 @@ func newQuotaClient(t *testing.T, nodes ...*server) *quipuclient.Client {
 	return c
 }
 
-// TestQuotaMigration checks that a retried consume returns its original result after a restart in a later period, a restore
-// and a migration to a table store. It also checks that the used amount and an open reservation survive them,
-// and that a retried correction is not applied again.
-func TestQuotaMigration(t *testing.T) {
+// TestQuotasSurviveRestore checks that a retried consume returns its original result after a restart
+// in a later period, and after a restore into each kind of store. It also checks that the used amount
+// and an open reservation survive them, and that a retried correction is not applied again.
+func TestQuotasSurviveRestore(t *testing.T) {
 	source := newServer(t)
 	source.env = []string{"QUIPU_TEST_CLOCK_OFFSET=-5m"}
 	source.start()
@@ -363,8 +362,6 @@ func TestQuotaMigration(t *testing.T) {
 	checkCopy(restored)
 
 	onOneTableStore(t, func(t *testing.T, db database) {
-		target := db.startCluster(t, 1, 1).nodes[0]
-		source.mustRun("migrate", "--from", source.httpAddr, "--to", target.httpAddr, "--settle-time", "0s")
-		checkCopy(target)
+		checkCopy(db.startRestored(t, backup, 1))
 	})
 }

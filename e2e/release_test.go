@@ -49,13 +49,7 @@ func TestStoredReleases(t *testing.T) {
 		// A table store's log time follows the database's clock, so the test can check only what never expires.
 		t.Run(filepath.Base(dir)+"/table store backup", func(t *testing.T) {
 			db := tableStores["bigtable"](t)
-			db.init(t, "--shards", "2")
-			restore := exec.Command(binary, append([]string{"restore", dir + "/table.tar"}, db.args...)...)
-			restore.Env = append(os.Environ(), db.env...)
-			if out, err := restore.CombinedOutput(); err != nil {
-				t.Fatalf("restore: %v\n%s", err, out)
-			}
-			db.startCluster(t, 1, 2).nodes[0].expectReplies(readPermanent, permanentValues)
+			db.startRestored(t, dir+"/table.tar", 2).expectReplies(readPermanent, permanentValues)
 		})
 	}
 }

@@ -2,6 +2,7 @@ package e2e
 
 import (
 	"fmt"
+	"os"
 	"os/exec"
 	"slices"
 	"testing"
@@ -102,6 +103,18 @@ func (db database) startCluster(t *testing.T, nodes, shards int, flags ...string
 	})
 	c.startAll()
 	return c
+}
+
+// startRestored restores a backup into the given number of shards, and starts one node.
+func (db database) startRestored(t *testing.T, backup string, shards int) *server {
+	t.Helper()
+	db.init(t, "--shards", fmt.Sprint(shards))
+	restore := exec.Command(binary, append([]string{"restore", backup}, db.args...)...)
+	restore.Env = append(os.Environ(), db.env...)
+	if out, err := restore.CombinedOutput(); err != nil {
+		t.Fatalf("restore: %v\n%s", err, out)
+	}
+	return db.startCluster(t, 1, shards).nodes[0]
 }
 
 // tableCluster is a cluster on a table store.

@@ -175,7 +175,7 @@ func TestStoreInit(t *testing.T) {
 			{"init --shards 257", "256", false},
 			{"init --shards 3", "3 shards", true},
 			{"init", "3 shards", true},
-			{"init --shards 4", "quipu migrate", false},
+			{"init --shards 4", "quipu restore", false},
 		} {
 			if out, err := db.run(strings.Fields(tc.args)...); (err == nil) != tc.ok || !strings.Contains(out, tc.want) {
 				t.Errorf("quipu store %s: got %v, want success = %t and %q:\n%s", tc.args, err, tc.ok, tc.want, out)

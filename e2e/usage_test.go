@@ -168,9 +168,9 @@ func lastFailure(err error) error {
 	return err
 }
 
-// TestUsageSurvivesBackupAndMigration checks that the event IDs, the history, the time zone, the closing time and the
+// TestUsageSurvivesRestore checks that the event IDs, the history, the time zone, the closing time and the
 // erasures are copied.
-func TestUsageSurvivesBackupAndMigration(t *testing.T) {
+func TestUsageSurvivesRestore(t *testing.T) {
 	origin, restored := newServer(t), newServer(t)
 	origin.start("--time-zone", usageZone)
 	w := newUsageWorkload(100)
@@ -189,8 +189,6 @@ func TestUsageSurvivesBackupAndMigration(t *testing.T) {
 	verify(t, restored)
 
 	onOneTableStore(t, func(t *testing.T, db database) {
-		target := db.startCluster(t, 1, 2).nodes[0]
-		origin.mustRun("migrate", "--from", origin.httpAddr, "--to", target.httpAddr, "--settle-time", "0s")
-		verify(t, target)
+		verify(t, db.startRestored(t, backup, 2))
 	})
 }

@@ -485,7 +485,7 @@ func TestSlowRequests(t *testing.T) {
 				{"POST", "/v1/batch", "k", io.MultiReader(strings.NewReader(large))}, // chunked
 			}
 			if f.isHAProxy() { // NGINX gives these the full timeout only on the second attempt
-				for _, path := range []string{"tenants", "tenants/t/counters", "tenants/t/sets/s/items", "tenants/t/hashes/h/fields", "request-ids"} {
+				for _, path := range []string{"tenants", "tenants/t/counters", "tenants/t/sets/s/items", "tenants/t/hashes/h/fields"} {
 					requests = append(requests, request{"GET", "/v1/" + path + "?limit=1", "", nil})
 				}
 				requests = append(requests, request{"DELETE", "/v1/nodes/n1", "k", nil})

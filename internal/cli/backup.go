@@ -234,11 +234,8 @@ func (c *backupCmd) save(
 		return err
 	}
 
-	target := "--data DIR"
-	if info.Shards > 0 {
-		target = fmt.Sprintf("--store STORE, after quipu store init --shards %d", info.Shards)
-	}
-	text := fmt.Sprintf("%s: %d bytes from cluster %s\nrestore it with: quipu restore %[1]s %[4]s", path, n, info.Cluster, target)
+	text := fmt.Sprintf("%s: %d bytes from cluster %s\n"+
+		"restore it with: quipu restore %[1]s --data DIR (or --store STORE)", path, n, info.Cluster)
 	return printOne(c.JSON, map[string]any{"file": path, "bytes": n, "cluster": info.Cluster}, text)
 }
 

@@ -33,7 +33,7 @@ const (
 	exitUsage     = 2
 	exitCorrupt   = supervisor.ExitCorruption
 	exitNoServer  = 4
-	exitMismatch  = 5                        // bench, simulate or migrate found a wrong count
+	exitMismatch  = 5                        // bench or simulate found a wrong count
 	exitPermanent = supervisor.ExitPermanent // a restart would fail in the same way
 	exitDenied    = 7                        // a quota denied the amount
 )
@@ -71,7 +71,6 @@ type commands struct {
 	Backup   backupCmd   `cmd:"" group:"admin" help:"Write an online backup to a file, or add one to a directory."`
 	Restore  restoreCmd  `cmd:"" group:"admin" help:"Restore a backup into a new data directory or table store."`
 	Verify   verifyCmd   `cmd:"" group:"admin" help:"Check a backup, data directory or table store for corruption."`
-	Migrate  migrateCmd  `cmd:"" group:"admin" help:"Copy all data from one running cluster to another."`
 	Store    storeCmd    `cmd:"" group:"admin" help:"Initialize or check a Cassandra or Bigtable store."`
 	Balancer balancerCmd `cmd:"" group:"admin" help:"Generate an HAProxy or NGINX configuration."`
 	Bench    benchCmd    `cmd:"" group:"admin" help:"Measure a server's throughput and latency."`

@@ -25,7 +25,7 @@ type serverFlags struct {
 	Timeout time.Duration `help:"Time limit for a request, including its retries." default:"10s"`
 	JSON    bool          `help:"Print the result as JSON."`
 
-	credentialFlags `embed:"" envprefix:"QUIPU_" group:"credentials"`
+	credentialFlags `embed:"" group:"credentials"`
 }
 
 func (f *serverFlags) endpoint() endpoint {
@@ -154,7 +154,7 @@ func (c *healthCmd) Run(ctx context.Context) error {
 	}
 	var response transport.Text
 	request := transport.Request{Method: http.MethodGet, Path: "/readyz"}
-	if _, err := cl.Transport().Do(ctx, request, nil, &response); err != nil {
+	if err := cl.Transport().Do(ctx, request, nil, &response); err != nil {
 		return c.endpoint().explain(err)
 	}
 	if strings.Contains(string(response), wire.ReadOnlyLine) {

@@ -229,8 +229,7 @@ func TestUnknownOutcome(t *testing.T) {
 // from an unreachable server.
 func TestServerAddress(t *testing.T) {
 	const unreachable = "127.0.0.1:1"
-	target := startNode(t) // for migrate
-	addr := startNode(t)   // started last, so QUIPU_RESP points at it
+	addr := startNode(t)
 	log := filepath.Join(t.TempDir(), "access.log")
 	if err := os.WriteFile(log, []byte(`h - - [1] "GET / HTTP/1.1" 200 1`+"\n"), 0o644); err != nil {
 		t.Fatal(err)
@@ -243,9 +242,6 @@ func TestServerAddress(t *testing.T) {
 		expectExit(t, args+" --server "+unreachable, exitNoServer, "no server at "+unreachable)
 	}
 	expectExit(t, "node list --server http://"+addr+"/", 0, "n1")
-	expectExit(t, "migrate --from "+addr+" --to http://"+addr, exitUsage, "in both")
-	expectExit(t, "migrate --settle-time 1ms --from "+addr+" --to "+target, 0, "source and target match")
-	expectOutput(t, "get hits --server "+target, "1")
 }
 
 // TestAddressInUse checks that serve names the flag whose address is taken.

@@ -18,10 +18,10 @@ import (
 	"github.com/quipudb/quipu/internal/network/tlsconfig"
 )
 
-// trustFlags say how to verify a server's certificate. Embed them with an envprefix tag.
+// trustFlags say how to verify a server's certificate.
 type trustFlags struct {
-	TLSCA         string `name:"tls-ca" help:"PEM CA that verifies the servers (default: the system's CAs)." env:"TLS_CA" placeholder:"FILE"`
-	TLSServerName string `help:"Name in the servers' certificates (default: the host of each server)." env:"TLS_SERVER_NAME"`
+	TLSCA         string `name:"tls-ca" help:"PEM CA that verifies the servers (default: system CAs)." env:"QUIPU_TLS_CA" placeholder:"FILE"`
+	TLSServerName string `help:"Name in the servers' certificates (default: the host of each server)." env:"QUIPU_TLS_SERVER_NAME"`
 }
 
 // tlsConfig returns nil if neither flag is set.
@@ -41,21 +41,21 @@ func (f trustFlags) tlsConfig() (*tls.Config, error) {
 	return config, nil
 }
 
-// tokenFlags supply an access token. Embed them with an envprefix tag.
+// tokenFlags supply an access token.
 type tokenFlags struct {
-	Token     string `help:"Access token; prefer the variable or the file." env:"TOKEN" placeholder:"TOKEN"`
-	TokenFile string `help:"File containing the access token." env:"TOKEN_FILE" placeholder:"FILE"`
+	Token     string `help:"Access token; prefer the variable or the file." env:"QUIPU_TOKEN" placeholder:"TOKEN"`
+	TokenFile string `help:"File containing the access token." env:"QUIPU_TOKEN_FILE" placeholder:"FILE"`
 }
 
-// token returns the token, or "" if there is none. prefix is the flags' prefix, such as "from-".
-func (f *tokenFlags) token(prefix string) (string, error) {
+// token returns the token, or "" if there is none.
+func (f *tokenFlags) token() (string, error) {
 	token, path := f.Token, f.TokenFile
 	if token != "" && path != "" {
 		// A flag overrides the variable of the other flag, as it overrides its own.
-		tokenInEnv, pathInEnv := token == os.Getenv(envName(prefix+"token")), path == os.Getenv(envName(prefix+"token-file"))
+		tokenInEnv, pathInEnv := token == os.Getenv("QUIPU_TOKEN"), path == os.Getenv("QUIPU_TOKEN_FILE")
 		switch {
 		case tokenInEnv == pathInEnv:
-			return "", fmt.Errorf("use --%stoken or --%[1]stoken-file, not both", prefix)
+			return "", errors.New("use --token or --token-file, not both")
 		case pathInEnv:
 			path = ""
 		}
@@ -69,17 +69,12 @@ func (f *tokenFlags) token(prefix string) (string, error) {
 		files.err = pathErr.Err // omit the path, which may be a token that was given to the wrong flag
 	}
 	if files.err != nil {
-		return "", fmt.Errorf("--%stoken-file: %w", prefix, files.err)
+		return "", fmt.Errorf("--token-file: %w", files.err)
 	}
 	return token, nil
 }
 
-// envName returns the environment variable of a flag.
-func envName(flag string) string {
-	return "QUIPU_" + strings.ToUpper(strings.ReplaceAll(flag, "-", "_"))
-}
-
-// credentialFlags are shared by all commands that contact a server. Embed them with an envprefix tag.
+// credentialFlags are shared by all commands that contact a server.
 type credentialFlags struct {
 	tokenFlags
 	trustFlags
@@ -89,13 +84,13 @@ type credentialFlags struct {
 type endpoint struct {
 	credentialFlags
 	servers []string
-	// serverFlag is the flag that lists the servers, and prefix is the prefix of the credential flags.
-	serverFlag, prefix string
+	// serverFlag is the flag that lists the servers.
+	serverFlag string
 }
 
 // clientConfig returns a configuration with the servers and the credentials.
 func (e endpoint) clientConfig() (client.Config, error) {
-	token, tokenErr := e.token(e.prefix)
+	token, tokenErr := e.token()
 	tlsConfig, tlsErr := e.tlsConfig()
 	if err := errors.Join(tokenErr, tlsErr); err != nil {
 		return client.Config{}, &exitError{exitUsage, err}
@@ -127,7 +122,7 @@ func (e endpoint) newClient(config client.Config) (*client.Client, error) {
 
 // newClientPerServer returns a client for each of the endpoint's servers. It reads the credentials once.
 func (e endpoint) newClientPerServer() (clients []*client.Client, err error) {
-	if e.Token, err = e.token(e.prefix); err != nil {
+	if e.Token, err = e.token(); err != nil {
 		return nil, &exitError{exitUsage, err}
 	}
 	e.TokenFile = ""
@@ -182,24 +177,24 @@ func (e endpoint) remedy(err error) string {
 	_, unverified := errors.AsType[*tls.CertificateVerificationError](err)
 	switch {
 	case errors.Is(err, quipu.ErrUnauthenticated) && e.tokenFlags == tokenFlags{}:
-		return fmt.Sprintf("pass a token in %s or with --%stoken-file", envName(e.prefix+"token"), e.prefix)
+		return "pass a token in QUIPU_TOKEN or with --token-file"
 	case errors.Is(err, quipu.ErrUnauthenticated):
 		return "the token may be mistyped, expired or revoked; see quipu token list"
 	case errors.Is(err, quipu.ErrForbidden) && e.tokenFlags != tokenFlags{}:
 		return "check the token's permissions and tenants with quipu token list"
 	case wrongName:
-		return fmt.Sprintf("connect by a name that is in the certificate, or pass that name with --%stls-server-name", e.prefix)
+		return "connect by a name that is in the certificate, or pass that name with --tls-server-name"
 	case unknownCA:
-		return fmt.Sprintf("pass the CA that issued the server's certificate with --%stls-ca or %s", e.prefix, envName(e.prefix+"tls-ca"))
+		return "pass the CA that issued the server's certificate with --tls-ca or QUIPU_TLS_CA"
 	case unverified:
-		return fmt.Sprintf("check the server's certificate, this machine's clock and --%stls-ca", e.prefix)
+		return "check the server's certificate, this machine's clock and --tls-ca"
 	case errors.Is(err, http.ErrSchemeMismatch):
-		return fmt.Sprintf("the server does not use TLS: use an http:// address, without --%stls-ca", e.prefix)
+		return "the server does not use TLS: use an http:// address, without --tls-ca"
 	case errors.Is(err, client.ErrNoServer), wasInterrupted(err):
 		return "" // do not wait for a hung server again
 	case errors.Is(err, quipu.ErrInvalid), errors.Is(err, quipu.ErrNotReady), errors.Is(err, quipu.ErrUnknown):
 		if host := e.findTLSServer(); host != "" {
-			return fmt.Sprintf("the server requires TLS: use --%s https://%s, and --%stls-ca for a private CA", e.serverFlag, host, e.prefix)
+			return fmt.Sprintf("the server requires TLS: use --%s https://%s, and --tls-ca for a private CA", e.serverFlag, host)
 		}
 	}
 	return ""

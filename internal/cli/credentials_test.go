@@ -63,7 +63,6 @@ func readToken(t *testing.T, path string) string {
 // TestCredentials checks every way of contacting a server with valid, missing and wrong credentials.
 func TestCredentials(t *testing.T) {
 	f, other := newSecureFiles(t), newSecureFiles(t)
-	target := startNodeWithFlags(t, other.serveFlags())
 	addr := startNodeWithFlags(t, f.serveFlags())
 	log := filepath.Join(t.TempDir(), "access.log")
 	if err := os.WriteFile(log, []byte(`h - - [1] "GET / HTTP/1.1" 200 1`+"\n"), 0o644); err != nil {
@@ -80,12 +79,6 @@ func TestCredentials(t *testing.T) {
 	run(t, "health"+ca, 0)
 	expectExit(t, "get hits --tls-server-name other.test"+ca+admin, exitNoServer, "--tls-server-name")
 	expectOutput(t, "get hits --tls-server-name quipu.test"+ca+admin, "1")
-
-	migrate := "migrate --settle-time 1ms --from " + addr + " --from-tls-ca " + f.CA + " --from-token-file " + f.admin +
-		" --to " + target + " --to-tls-ca " + other.CA
-	expectExit(t, migrate, exitFailure, "QUIPU_TO_TOKEN")
-	t.Setenv("QUIPU_TO_TOKEN", readToken(t, other.admin))
-	expectExit(t, migrate, 0, "source and target match")
 
 	t.Setenv("QUIPU_TLS_CA", f.CA)
 	wrong := readToken(t, other.admin)

@@ -201,7 +201,7 @@ type storeInitCmd struct {
 
 func (*storeInitCmd) Help() string {
 	return `Creates the schema, unless it exists. The number of shards is then fixed. To change it,
-initialize another keyspace or table, and copy the data with quipu migrate.`
+initialize another keyspace or table, and copy the data with quipu backup and quipu restore.`
 }
 
 // Run creates the schema, and opens the database as a node would. It is idempotent.

@@ -512,8 +512,6 @@ func (sm *machine) applyOp(op *store.Op, hash uint64) store.Result {
 		return sm.dropTenant(op.Tenant)
 	case store.KindDropAll:
 		return sm.dropAll()
-	case store.KindImportID:
-		return store.Result{Now: sm.meta.time, Revision: sm.meta.opNumber} // applyOnce records the ID
 	}
 	view := sm.lookup(op.Tenant, op.Name, hash)
 	if op.Kind.Accepts(store.ArgField) {
@@ -884,22 +882,14 @@ func (sm *machine) removeItem(op *store.Op, v nameView, res *store.Result) {
 	}
 }
 
-// isIDExpired reports whether op's request ID is too old to deduplicate. The age of an opaque key is
-// known only for KindImportID, which carries the time of the ID's first use.
+// isIDExpired reports whether op's request ID is too old to deduplicate. The age of an opaque key is unknown.
 func (sm *machine) isIDExpired(op *store.Op) bool {
 	id := op.ID()
-	if !id.IsUUIDv7 && op.Kind == store.KindImportID {
-		return store.NewReceipt(op, store.Result{}).Result.Now <= sm.meta.time-sm.meta.settings.RetentionMs
-	}
 	return id.IsUUIDv7 && id.Time() <= sm.meta.watermark
 }
 
 // recordID stores the request ID and result of an operation.
 func (sm *machine) recordID(op *store.Op, hash uint64, r *store.Receipt) {
 	t := sm.writableTenant(op.Tenant)
-	generation := sm.meta.idGeneration
-	if r.Result.Now <= sm.meta.idGenerationStart && op.Kind == store.KindImportID {
-		generation-- // the migrated ID was first used before the current generation
-	}
-	sm.cache.addID(op, hash, t.id, generation, r)
+	sm.cache.addID(op, hash, t.id, r)
 }

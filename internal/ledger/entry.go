@@ -523,15 +523,12 @@ func canStoreRecord(op *store.Op, ops uint64) bool {
 	}
 	o := op.Options
 	if o == nil {
-		return op.Kind != store.KindImportID && op.Kind != store.KindRename
+		return op.Kind != store.KindRename
 	}
 	if op.Kind == store.KindRename && o.NewName == "" || len(o.NewName) > maxTextBytes {
 		return false
 	}
 	id := op.ID()
-	if op.Kind == store.KindImportID && (id.IsZero() || !store.HasValidReceipt(op)) {
-		return false
-	}
 	return len(id.Key) <= maxIDKeyBytes && (!id.IsUUIDv7 || len(id.Key) == kv.UUIDBytes)
 }
 

@@ -486,42 +486,27 @@ func TestEvaluateDuringCheckpoints(t *testing.T) {
 	}
 }
 
-// TestRepliesSurviveRestartAndMigration checks the three places that store a reply: cached results, receipts and imported IDs.
-func TestRepliesSurviveRestartAndMigration(t *testing.T) {
-	p := procedures{"large": replyOf(limit.StoredReplyBytes)}
-	source, target := newCallLedger(t, p), newCallLedger(t, p)
+// TestRepliesSurviveRestart checks both places that store a reply: cached results and receipts.
+func TestRepliesSurviveRestart(t *testing.T) {
+	cl := newCallLedger(t, procedures{"large": replyOf(limit.StoredReplyBytes)})
 	var calls []store.Op
 	for i := range 100 {
 		calls = append(calls, withKey(callOp("large", "n"), strconv.Itoa(i)))
 	}
 	allOK := strings.TrimPrefix(strings.Repeat(", ok", len(calls)), ", ")
-	source.expect(allOK, calls...)
-	source.restart()
-	duplicate := source.entry(0, calls...)
+	cl.expect(allOK, calls...)
+	cl.restart()
+	duplicate := cl.entry(0, calls...)
 	duplicate.Sequence--
-	source.apply(duplicate)
+	cl.apply(duplicate)
 
-	pages := 0
-	for cursor := ""; cursor != "" || pages == 0; pages++ {
-		page, err := source.UsedIDs(context.Background(), cursor, limit.ListPage)
-		if err != nil {
-			t.Fatal(err)
-		}
-		for _, id := range page.IDs {
-			target.expect("ok", id.ImportOp())
-		}
-		cursor = page.Next
-	}
-	if pages != 2 {
-		t.Errorf("got %d pages of IDs, want 2", pages)
-	}
-	for _, r := range slices.Concat(duplicate.Batch.Results, source.expect(allOK, calls...), target.expect(allOK, calls...)) {
+	for _, r := range slices.Concat(duplicate.Batch.Results, cl.expect(allOK, calls...)) {
 		if len(r.Reply) != limit.StoredReplyBytes {
 			t.Fatalf("got a reply of %d bytes, want %d", len(r.Reply), limit.StoredReplyBytes)
 		}
 	}
-	if res := target.expect("ok", op(store.KindGet, "n", 0))[0]; res.Existed || len(duplicate.Batch.Results) != len(calls) {
-		t.Errorf("got the target's counter %+v and %d cached results, want no counter and %d", res, len(duplicate.Batch.Results), len(calls))
+	if got := len(duplicate.Batch.Results); got != len(calls) {
+		t.Errorf("got %d cached results, want %d", got, len(calls))
 	}
 }
 

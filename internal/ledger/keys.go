@@ -58,6 +58,24 @@ func appendOpaqueKey(dst []byte, generation, tenant uint64, ordinal uint32, key,
 	return append(dst, name...)
 }
 
+// decodeIDKey is the reverse of appendUUIDKey and appendOpaqueKey. It returns the generation only for
+// a UUIDv7.
+func decodeIDKey(key []byte) (id store.RequestID, generation, tenant uint64, name string, err error) {
+	d := decoder{data: key}
+	id.IsUUIDv7 = d.byte() == kv.PrefixUUID
+	if id.IsUUIDv7 {
+		id.Key = string(d.take(kv.UUIDBytes))
+	} else {
+		d.take(8) // the generation
+	}
+	ordinal := d.uvarint()
+	id.Ordinal, generation, tenant = uint32(ordinal), ordinal>>32, d.uvarint()
+	if !id.IsUUIDv7 {
+		id.Key = string(d.take(int(d.byte())))
+	}
+	return id, generation, tenant, string(d.data), d.err
+}
+
 // numberKeyEnd returns the exclusive upper bound of the keys that start with prefix and n.
 func numberKeyEnd(prefix byte, n uint64) []byte {
 	if n == math.MaxUint64 {

@@ -389,29 +389,20 @@ func (s *skippingStorage) FetchRange(ctx context.Context, r kv.Range, limit int)
 	return &memView{storage: s.memStorage, part: kv.Range{Start: r.Start, End: next}, next: next}, nil
 }
 
-// TestScansAreBounded checks that List, UsedIDs and DueSweeps make a bounded number of fetches, and that further
+// TestScansAreBounded checks that List and DueSweeps make a bounded number of fetches, and that further
 // calls deliver the remainder.
 func TestScansAreBounded(t *testing.T) {
-	const names, maxFetches = 5 * maxParts, 2 * maxParts // UsedIDs scans two key families
+	const names, maxFetches = 5 * maxParts, 2 * maxParts
 	l := newMemLedger(t, Options{})
-	ops := expiringCounters(names, 10)
-	for i := range ops {
-		ops[i].Options = &store.Options{Expiry: ops[i].Options.Expiry, ID: store.RequestID{Key: "key"}}
-	}
-	l.commit(ops...)
+	l.commit(expiringCounters(names, 10)...)
 	l.reopen()
 	l.storage.partLength = func(int) int { return l.storage.rng.IntN(2) }
-	list, cursor := store.ListRequest{Tenant: quipu.DefaultTenant, Limit: limit.ListPage}, ""
+	list := store.ListRequest{Tenant: quipu.DefaultTenant, Limit: limit.ListPage}
 	for name, call := range map[string]func() (n int, more bool, err error){
 		"List": func() (int, bool, error) {
 			page, err := l.List(t.Context(), 0, list)
 			list.After = page.After
 			return len(page.Entries), page.More, err
-		},
-		"UsedIDs": func() (int, bool, error) {
-			page, err := l.UsedIDs(t.Context(), cursor, 1000)
-			cursor = page.Next
-			return len(page.IDs), cursor != "", err
 		},
 		"DueSweeps": func() (int, bool, error) {
 			ops, err := l.DueSweeps(t.Context(), l.now+10, 1000)
@@ -519,7 +510,6 @@ func TestFetchErrors(t *testing.T) {
 		"Read":      func() error { return l.Read(ctx, l.now, []store.Op{has}, make([]store.Result, 1)) },
 		"Size":      func() error { _, err := l.Size(ctx, has.Tenant); return err },
 		"Random":    func() error { _, _, err := l.Random(ctx, has.Tenant); return err },
-		"UsedIDs":   func() error { _, err := l.UsedIDs(ctx, "", 10); return err },
 		"DueSweeps": func() error { _, err := l.DueSweeps(ctx, l.now+10, 10); return err },
 		"List": func() error {
 			_, err := l.List(ctx, 0, store.ListRequest{Target: store.ListItems, Tenant: has.Tenant, Name: "s", Limit: 1})

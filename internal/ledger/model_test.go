@@ -1,10 +1,10 @@
 package ledger
 
 import (
+	"bytes"
 	"context"
 	"fmt"
 	"maps"
-	"math"
 	"math/rand/v2"
 	"reflect"
 	"testing"
@@ -63,7 +63,7 @@ func newHarnessOn(t testing.TB, rng *rand.Rand, memory *memStorage) *modelHarnes
 		model: model.New(model.Settings{RetentionMs: testRetentionMs, MaxClockSkewMs: 5_000}),
 	}
 	h.generator = &storetest.Generator{
-		Rand: rng, Now: h.logTime, LastOpNumber: h.model.LastOpNumber, RetentionMs: testRetentionMs, ImportIDs: true, MaxNames: true,
+		Rand: rng, Now: h.logTime, LastOpNumber: h.model.LastOpNumber, RetentionMs: testRetentionMs, MaxNames: true,
 	}
 	h.model.Evaluator = storetest.Evaluator{}
 	h.opts = Options{CacheBytes: 6 << 10, CheckpointBytes: 1 << 20}
@@ -285,33 +285,48 @@ func (h *modelHarness) compare(l *Ledger) {
 		}
 	}
 	h.compareList(l, store.ListRequest{Target: store.ListTenants, Limit: 3})
-	h.compareUsedIDs(ctx, l)
-}
-
-func (h *modelHarness) compareUsedIDs(ctx context.Context, l *Ledger) {
-	h.t.Helper()
-	got, want := make(map[store.UsedID]bool), make(map[store.UsedID]bool)
-	for cursor := ""; ; {
-		page, err := l.UsedIDs(ctx, cursor, 1+h.rng.IntN(20))
-		if err != nil {
-			h.t.Fatal(err)
-		}
-		for _, u := range page.IDs {
-			if got[u] {
-				h.t.Fatalf("UsedIDs returned %+v twice", u)
-			}
-			got[u] = true
-		}
-		if cursor = page.Next; cursor == "" {
-			break
-		}
-	}
-	for _, u := range h.model.UsedIDs("", math.MaxInt).IDs {
-		want[u] = true
-	}
-	if !maps.Equal(got, want) {
+	if got, want := retainedReceipts(l), h.model.Receipts(); !maps.Equal(got, want) {
 		h.t.Fatalf("request IDs\n got %+v\nwant %+v", got, want)
 	}
+}
+
+// retainedReceipts returns the receipts of all unexpired request IDs in l's storage or its cache.
+// Nothing else may use l during the call.
+func retainedReceipts(l *Ledger) map[model.ScopedID]store.Receipt {
+	tenants := make(map[uint64]string)
+	addTenant := func(key, value []byte) error {
+		tenants[must(decodeTenantValue(value)).id] = string(key[1:])
+		return nil
+	}
+	must(0, scanAll(context.Background(), l.storage, kv.Family(kv.PrefixTenant), addTenant))
+	for name, t := range l.cache.tenants {
+		tenants[t.id] = name
+	}
+
+	all := make(map[model.ScopedID]store.Receipt)
+	addID := func(key, value []byte) error {
+		id, generation, tenant, name, err := decodeIDKey(key)
+		if !id.IsUUIDv7 || generation == l.meta.rewoundWatermarks.generation(id.Time()) {
+			scoped := model.ScopedID{Tenant: tenants[tenant], Name: name, ID: id}
+			all[scoped] = must(decodeIDValue(value, id.Time()))
+		}
+		return err
+	}
+	for _, span := range l.meta.retainedIDs() {
+		must(0, scanAll(context.Background(), l.storage, span, addID))
+		for _, changes := range []*changeSet{l.cache.frozen, l.cache.current} {
+			if changes == nil {
+				continue
+			}
+			for pos := range changes.ids.Positions() {
+				key, value := changes.ids.At(pos)
+				if bytes.Compare(key, span.Start) >= 0 && bytes.Compare(key, span.End) < 0 {
+					must(0, addID(key, value))
+				}
+			}
+		}
+	}
+	return all
 }
 
 func (h *modelHarness) compareList(l *Ledger, req store.ListRequest) {

@@ -4,7 +4,6 @@ import (
 	"crypto/sha256"
 	"errors"
 	"fmt"
-	"math"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -322,7 +321,7 @@ func TestExportAgainstModel(t *testing.T) {
 		}
 		h.checkpoint()
 		fs := exportAndImport(t, h.disk, h.fs)
-		if r, _ := Verify("state", fs); r.RequestIDs != int64(len(h.model.UsedIDs("", math.MaxInt).IDs)) {
+		if r, _ := Verify("state", fs); r.RequestIDs != int64(len(h.model.Receipts())) {
 			t.Errorf("seed %d: got %d request IDs, want only those that the model retains", seed, r.RequestIDs)
 		}
 		imported, err := Open(Options{}, pebblekv.Options{FS: fs, Dir: "state"})

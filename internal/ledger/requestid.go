@@ -93,8 +93,8 @@ func (c *cache) mayBeStored(id *store.RequestID, tenantID, generation uint64) bo
 }
 
 // addID records op's request ID and receipt in the current change set.
-func (c *cache) addID(op *store.Op, hash, tenantID, generation uint64, r *store.Receipt) {
-	c.scratch = c.appendIDKey(c.scratch[:0], op, tenantID, generation)
+func (c *cache) addID(op *store.Op, hash, tenantID uint64, r *store.Receipt) {
+	c.scratch = c.appendIDKey(c.scratch[:0], op, tenantID, c.meta.idGeneration)
 	var value [maxIDValueBytes]byte
 	v := appendIDValue(value[:0], r, op.Options.ID.Time())
 	changes := c.current
@@ -106,5 +106,13 @@ func (c *cache) addID(op *store.Op, hash, tenantID, generation uint64, r *store.
 	changes.bytes += int64(kv.PairBytes(c.scratch, v) + idSlotBytes)
 	if c.undo.enabled {
 		c.undo.ids = append(c.undo.ids, pos)
+	}
+}
+
+// retainedIDs returns the key ranges of the request IDs that have not expired, in key order.
+func (m *meta) retainedIDs() [2]kv.Range {
+	return [2]kv.Range{
+		{Start: kv.NumberKey(kv.PrefixOpaque, firstLiveIDGeneration(m.idGeneration)), End: []byte{kv.PrefixOpaque + 1}},
+		{Start: kv.UUIDKeyStart(uint64(max(m.watermark+1, 0))), End: []byte{kv.PrefixUUID + 1}},
 	}
 }

@@ -2,11 +2,7 @@
 // the default. If users can exceed a limit, list it in docs/reference/limits.md.
 package limit
 
-import (
-	"time"
-
-	"github.com/quipudb/quipu/internal/store"
-)
+import "time"
 
 const (
 	// BodyBytes is the maximum size of an HTTP request body.
@@ -65,7 +61,7 @@ const (
 	// EffectsBytes limits the encoded writes and the reply of one procedure call together.
 	EffectsBytes = 256 << 10
 	// StoredReplyBytes limits the reply of a procedure call that has a request ID, because it is stored with the ID.
-	StoredReplyBytes = store.MaxReplyBytes
+	StoredReplyBytes = 4 << 10
 	// CallSkippedItems limits the removed items and fields that the listings of one procedure call skip. They remain in memory until
 	// the next checkpoint.
 	CallSkippedItems = 100_000

@@ -147,7 +147,7 @@ func storedZone(ctx context.Context, r store.Reader, tenant string, hash int64) 
 	if err != nil {
 		return nil, err
 	}
-	// The name is missing if the tenant is being deleted or migrated. Another node may also have a newer database.
+	// The name is missing if the tenant is being deleted. Another node may also have a newer database.
 	if loc, err = LoadZone(name); err != nil || zoneHash(name) != hash {
 		return nil, &quipu.Error{Code: quipu.CodeNotReady, Message: fmt.Sprintf("this node cannot load the tenant's time zone %q", name)}
 	}

@@ -31,9 +31,9 @@ type storeBackend interface {
 	// Close closes the store. The caller must have stopped submitting batches.
 	Close() error
 
-	// newPool returns the pool that commits to the store, and the store's access to request IDs. It sets
-	// cfg.Store, and adapts the other fields.
-	newPool(cfg pool.Config) (commitPool, store.IDMigrator, error)
+	// newPool returns the pool that commits to the store. It sets cfg.Store, and adapts the
+	// other fields.
+	newPool(cfg pool.Config) (commitPool, error)
 	info() wire.StoreInfo
 	collect(emit emitFunc)
 

@@ -43,7 +43,6 @@ import (
 	"github.com/quipudb/quipu/internal/node/nodecounter"
 	"github.com/quipudb/quipu/internal/pool"
 	"github.com/quipudb/quipu/internal/reload"
-	"github.com/quipudb/quipu/internal/store"
 )
 
 // finalFlushTimeout is how long Stop waits for the node counters to be flushed.
@@ -67,13 +66,12 @@ type Node struct {
 	guard  *auth.Guard
 	memory *budget.Budget // shared by all client connections
 
-	store      storeBackend
-	pool       commitPool
-	requestIDs store.IDMigrator
-	meter      *nodecounter.Meter
-	startup    *startupServer
-	http       *httpapi.Server
-	resp       *respapi.Server
+	store   storeBackend
+	pool    commitPool
+	meter   *nodecounter.Meter
+	startup *startupServer
+	http    *httpapi.Server
+	resp    *respapi.Server
 
 	limits limit.Tenants
 
@@ -159,7 +157,7 @@ func (n *Node) open(ctx context.Context) (err error) {
 	n.meter = nodecounter.New(nodecounter.Config{
 		Node: n.cfg.NodeName, Sources: n.counterSources(), TotalRequests: n.totalRequests, Background: n.background, Logger: n.logger,
 	})
-	n.pool, n.requestIDs, err = n.store.newPool(pool.Config{
+	n.pool, err = n.store.newPool(pool.Config{
 		Background: n.background, Deadline: n.cfg.Deadline, QueueBytes: int(parts.CommitQueue),
 		Limits: &n.limits, Meter: n.meter, Observe: n.metrics.observeBatch,
 	})

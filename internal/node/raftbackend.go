@@ -11,7 +11,6 @@ import (
 	"github.com/quipudb/quipu/internal/network/peer"
 	"github.com/quipudb/quipu/internal/pool"
 	"github.com/quipudb/quipu/internal/raftstore"
-	"github.com/quipudb/quipu/internal/store"
 	"github.com/quipudb/quipu/internal/wire"
 )
 
@@ -22,13 +21,13 @@ type raftBackend struct {
 	peers *peer.Transport // nil for a single node
 }
 
-func (r *raftBackend) newPool(cfg pool.Config) (commitPool, store.IDMigrator, error) {
+func (r *raftBackend) newPool(cfg pool.Config) (commitPool, error) {
 	cfg.Store = r.Store
 	p, err := pool.New(cfg)
 	if err != nil {
-		return nil, nil, err
+		return nil, err
 	}
-	return p, r.Store, nil
+	return p, nil
 }
 
 func (r *raftBackend) info() wire.StoreInfo {

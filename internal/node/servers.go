@@ -26,7 +26,7 @@ func (n *Node) respConfig() respapi.Config {
 func (n *Node) httpConfig() httpapi.Config {
 	return httpapi.Config{
 		Auth: n.guard, AllowedHosts: n.cfg.allowedHosts(), AllowFlush: n.allowFlush.Load,
-		Backend: n.pool, Ready: n.Ready, Status: n.status, RequestIDs: n.requestIDs,
+		Backend: n.pool, Ready: n.Ready, Status: n.status,
 		Cluster: clusterAdmin{n.store, n.backupRecord(), n.leases}, ClusterID: n.store.info().Cluster,
 		Metrics: n.metrics.handler(), Dashboard: dashboard.Handler(), Observe: n.metrics.observeRequest, TLS: n.tls,
 		Limits: &n.limits, Memory: n.memory, Metering: n.cfg.Metering, ReadOnly: n.cfg.ReadOnly,

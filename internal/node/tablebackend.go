@@ -17,7 +17,6 @@ import (
 	"github.com/quipudb/quipu/internal/metering/quota"
 	"github.com/quipudb/quipu/internal/pool"
 	"github.com/quipudb/quipu/internal/raftstore/datadir"
-	"github.com/quipudb/quipu/internal/store"
 	"github.com/quipudb/quipu/internal/tablestore"
 	"github.com/quipudb/quipu/internal/tablestore/rpc"
 	"github.com/quipudb/quipu/internal/tablestore/table"
@@ -130,7 +129,7 @@ const minShardQueueBytes = 4 * limit.ShardBatchBytes
 
 // newPool returns a router with one pool per shard, so that a stalled shard delays no other. The pools have no
 // meter, because the node counters belong to one shard.
-func (t *tableBackend) newPool(cfg pool.Config) (commitPool, store.IDMigrator, error) {
+func (t *tableBackend) newPool(cfg pool.Config) (commitPool, error) {
 	shards := t.Shards()
 	cfg.QueueBytes = max(cfg.QueueBytes/len(shards), minShardQueueBytes)
 	cfg.EntryBytes, cfg.Meter = limit.ShardBatchBytes, nil
@@ -139,11 +138,10 @@ func (t *tableBackend) newPool(cfg pool.Config) (commitPool, store.IDMigrator, e
 		cfg.Store = shard
 		var err error
 		if pools[i], err = pool.New(cfg); err != nil {
-			return nil, nil, err
+			return nil, err
 		}
 	}
-	router := pool.NewRouter(pools, t.ShardOf)
-	return router, router, nil
+	return pool.NewRouter(pools, t.ShardOf), nil
 }
 
 // Close closes the store and the connection to the database. An unreachable database is not an error, because

@@ -4,17 +4,14 @@ import (
 	"cmp"
 	"context"
 	"slices"
-	"strconv"
-	"strings"
 	"sync"
 
 	"golang.org/x/sync/errgroup"
 
-	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/store"
 )
 
-// maxFanOut is the number of shards that one read or import uses concurrently.
+// maxFanOut is the number of shards that one read uses concurrently.
 const maxFanOut = 16
 
 // noShard is the shard of operations that do not lie in a single shard.
@@ -131,78 +128,4 @@ func (r *shardedReader) Size(ctx context.Context, tenant string) (int64, error) 
 // Random implements [store.Reader].
 func (r *shardedReader) Random(ctx context.Context, tenant string) (string, bool, error) {
 	return r.shards[r.shardOf(tenant)].Random(ctx, tenant)
-}
-
-// UsedIDs implements [store.IDMigrator]. It lists one shard after another. A cursor consists of a shard's
-// number, a colon and that shard's cursor.
-func (r *Router) UsedIDs(ctx context.Context, cursor string, limit int) (store.UsedIDPage, error) {
-	number, cursor, ok := strings.Cut(cmp.Or(cursor, "0:"), ":")
-	shard, err := strconv.Atoi(number)
-	if !ok || err != nil || shard < 0 || shard >= len(r.pools) {
-		return store.UsedIDPage{}, quipu.Invalid("cursor", "is malformed")
-	}
-	for {
-		page, err := r.pools[shard].store.UsedIDs(ctx, cursor, limit)
-		if err != nil {
-			return store.UsedIDPage{}, err
-		}
-		if cursor = page.Next; cursor == "" {
-			shard++
-		}
-		if shard == len(r.pools) {
-			return page, nil
-		}
-		if len(page.IDs) > 0 || cursor != "" {
-			page.Next = strconv.Itoa(shard) + ":" + cursor
-			return page, nil
-		}
-	}
-}
-
-// ImportIDs implements [store.IDMigrator]. If it fails after it may have imported some of the IDs, the error
-// has CodeUnknown.
-func (r *Router) ImportIDs(ctx context.Context, ids []store.UsedID) (imported int, err error) {
-	byShard := make([][]store.UsedID, len(r.pools))
-	for _, id := range ids {
-		shard := r.shardOf(id.Tenant)
-		byShard[shard] = append(byShard[shard], id)
-	}
-	// One shard's failure must not cancel the others, because that would make their outcome unknown.
-	counts, errs := make([]int, len(r.pools)), make([]error, len(r.pools))
-	_ = fanOut(ctx, len(r.pools), func(_ context.Context, shard int) error { // errs has the errors
-		counts[shard], errs[shard] = r.importShardIDs(ctx, shard, byShard[shard])
-		return nil
-	})
-	unknown := false
-	for shard, shardErr := range errs {
-		imported += counts[shard]
-		if err == nil {
-			err = shardErr
-		}
-		unknown = unknown || shardErr != nil && errorCode(shardErr) == quipu.CodeUnknown
-	}
-	if err != nil && (imported > 0 || unknown) {
-		err = &quipu.Error{Code: quipu.CodeUnknown, Message: "some request IDs may have been imported; resend all of them", Cause: err}
-	}
-	return imported, err
-}
-
-// importShardIDs imports ids in chunks that fit in a batch. The count is valid even after an error.
-func (r *Router) importShardIDs(ctx context.Context, shard int, ids []store.UsedID) (imported int, err error) {
-	for len(ids) > 0 {
-		n, size := 0, 0
-		for ; n < len(ids); n++ {
-			op := ids[n].ImportOp()
-			if size += store.MaxEncodedOpSize(&op); size > r.limits.Bytes && n > 0 {
-				break
-			}
-		}
-		count, err := r.pools[shard].store.ImportIDs(ctx, ids[:n])
-		imported += count
-		if err != nil {
-			return imported, err
-		}
-		ids = ids[n:]
-	}
-	return imported, nil
 }

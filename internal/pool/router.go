@@ -35,8 +35,6 @@ type Router struct {
 	splits sync.WaitGroup // the goroutines of split submissions
 }
 
-var _ store.IDMigrator = (*Router)(nil)
-
 // NewRouter returns a router that owns pools. There must be at least one pool, and the pools must have the
 // same limits and no Meter. shardOf returns the index of a tenant's pool. The caller must call Close or
 // Shutdown.

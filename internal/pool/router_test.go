@@ -300,48 +300,6 @@ func TestRouterListsTenants(t *testing.T) {
 	}
 }
 
-func TestRouterMigratesIDs(t *testing.T) {
-	var ops []store.Op
-	for i := range 2000 {
-		op := incr([]string{"t1", "t3"}[i%2]) // shards 0 and 2 stay empty
-		op.Options = &store.Options{ID: store.RequestID{Key: fmt.Sprint("key", i)}}
-		ops = append(ops, op)
-	}
-	source := memshards.New(t, nil)
-	do(t, source.Router, ops)
-	var ids []store.UsedID
-	for cursor := ""; ; {
-		page, err := source.UsedIDs(t.Context(), cursor, 500)
-		if err != nil || len(page.IDs) == 0 || page.RetentionMs == 0 {
-			t.Fatalf("UsedIDs: got %d IDs, retention %d and error %v", len(page.IDs), page.RetentionMs, err)
-		}
-		if ids, cursor = append(ids, page.IDs...), page.Next; cursor == "" {
-			break
-		}
-	}
-	if len(ids) != len(ops) {
-		t.Fatalf("got %d IDs, want %d", len(ids), len(ops))
-	}
-	for _, cursor := range []string{"x", "1", "-1:", "4:"} {
-		if _, err := source.UsedIDs(t.Context(), cursor, 1); !errors.Is(err, quipu.ErrInvalid) {
-			t.Errorf("cursor %q: got %v, want an invalid cursor", cursor, err)
-		}
-	}
-
-	for _, fault := range []memstore.Fault{memstore.FailBefore, memstore.LoseResult} {
-		target := memshards.New(t, nil)
-		target.Inject(1, fault)
-		if _, err := target.ImportIDs(t.Context(), ids); !errors.Is(err, quipu.ErrUnknown) {
-			t.Errorf("partial import: got %v, want an unknown outcome", err)
-		}
-		if n, err := target.ImportIDs(t.Context(), ids); err != nil || fault == memstore.FailBefore && n != 1000 {
-			t.Errorf("second import: got %d, %v; want the IDs of one shard", n, err)
-		}
-		checkCodes(t, do(t, target.Router, ops), ok)
-		checkValues(t, target, 0, 0, 0, 0)
-	}
-}
-
 func TestRouterSubmitAll(t *testing.T) {
 	shards := memshards.New(t, nil)
 	done := make(chan *pool.Submission, 10)

@@ -72,22 +72,6 @@ func (s *Store) MaxInFlight() int { return s.admission.maxInFlight() }
 // starts to reject writes, so that writes queued behind a stalled batch are rejected promptly.
 func (s *Store) OnCapacity(f func()) { s.admission.capacity.callback.Store(&f) }
 
-// UsedIDs implements store.IDMigrator.
-func (s *Store) UsedIDs(ctx context.Context, cursor string, limit int) (store.UsedIDPage, error) {
-	if err := s.reads.wait(ctx); err != nil {
-		return store.UsedIDPage{}, err
-	}
-	return readLocal(s.local, func(l *ledger.DiskLedger) (store.UsedIDPage, error) { return l.UsedIDs(ctx, cursor, limit) })
-}
-
-// ImportIDs implements store.IDMigrator.
-func (s *Store) ImportIDs(ctx context.Context, ids []store.UsedID) (imported int, err error) {
-	if s.checkpoints.ledgerBacklogged() {
-		return 0, &quipu.Error{Code: quipu.CodeBusy}
-	}
-	return store.SubmitImportedIDs(ctx, s, ids)
-}
-
 // WhenCurrent implements store.Store. It calls done once this node has applied every write that any
 // node acknowledged before the call.
 func (s *Store) WhenCurrent(timeout time.Duration, done func(error)) {

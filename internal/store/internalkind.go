@@ -5,9 +5,7 @@ package store
 const (
 	// KindSweep deletes a name if it has expired.
 	KindSweep Kind = 128 + iota
-	// KindImportID records a request ID that was used in another cluster, without changing any value. Its payload is
-	// the encoded Receipt of the original operation.
-	KindImportID
+	_              // 129 is reserved
 	// KindCall asks the store to run a procedure, such as a Lua script. Its payload is an encoded Call.
 	KindCall
 	// KindEffects holds the writes and the reply of a procedure. Stores log it in place of a KindCall.
@@ -16,7 +14,7 @@ const (
 
 // IsInternal reports whether k is one of the internal kinds.
 func IsInternal(k Kind) bool {
-	return k == KindSweep || k == KindImportID || k == KindCall || k == KindEffects
+	return k == KindSweep || k == KindCall || k == KindEffects
 }
 
 // Payload returns the encoded arguments of an internal operation, or "" if it has none.

@@ -20,7 +20,6 @@ import (
 // call.
 type Store interface {
 	Reader
-	IDMigrator
 
 	// Submit makes b durable, applies it exactly once and fills in b.Results. If the whole batch is
 	// rejected or its outcome is unknown, Submit sets b.Code instead. It then calls done exactly once.

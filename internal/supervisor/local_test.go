@@ -175,7 +175,7 @@ func TestBalancerTimeout(t *testing.T) {
 func TestEnvironment(t *testing.T) {
 	for _, name := range []string{
 		"QUIPU_DEADLINE", "QUIPU_PEER_SECRET", "QUIPU_PEER", "QUIPU_JOIN", "QUIPU_BOOTSTRAP", "QUIPU_ADVERTISE_PEER", "QUIPU_CONFIG",
-		"QUIPU_TOKEN", "QUIPU_FROM_TOKEN", "QUIPU_TO_TOKEN",
+		"QUIPU_TOKEN",
 	} {
 		t.Setenv(name, "set here")
 	}

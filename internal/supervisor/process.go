@@ -85,7 +85,7 @@ func (l *launcher) start(p *Program, logPath string) (*process, error) {
 func childEnv() []string {
 	excluded := []string{
 		"QUIPU_CONFIG=", "QUIPU_PEER=", "QUIPU_JOIN=", "QUIPU_BOOTSTRAP=", "QUIPU_ADVERTISE_", "NOTIFY_SOCKET=", "WATCHDOG_",
-		"QUIPU_TOKEN=", "QUIPU_FROM_TOKEN=", "QUIPU_TO_TOKEN=",
+		"QUIPU_TOKEN=",
 	}
 	return slices.DeleteFunc(os.Environ(), func(v string) bool {
 		return slices.ContainsFunc(excluded, func(prefix string) bool { return strings.HasPrefix(v, prefix) })

@@ -42,7 +42,7 @@ func newSender(o *owner) *sender {
 	return &sender{store: o.store, owner: o, turn: make(chan struct{}, 1)}
 }
 
-// Submit implements store.Store. It may be called concurrently with ImportIDs.
+// Submit implements store.Store.
 func (s *sender) Submit(b *store.Batch, done func(*store.Batch)) {
 	go func() {
 		// Give up just before the caller's own deadline, which could only report an unknown outcome.
@@ -289,16 +289,6 @@ func (s *sender) Size(ctx context.Context, tenant string) (int64, error) {
 func (s *sender) Random(ctx context.Context, tenant string) (name string, ok bool, err error) {
 	name, err = queryGob[string](ctx, s, opRandom, tenant)
 	return name, name != "", err
-}
-
-// UsedIDs implements store.IDMigrator. A page has at most limit.ListPage IDs.
-func (s *sender) UsedIDs(ctx context.Context, cursor string, limit int) (store.UsedIDPage, error) {
-	return queryGob[store.UsedIDPage](ctx, s, opUsedIDs, usedIDsRequest{cursor, limit})
-}
-
-// ImportIDs implements store.IDMigrator. The IDs must fit in one batch.
-func (s *sender) ImportIDs(ctx context.Context, ids []store.UsedID) (imported int, err error) {
-	return store.SubmitImportedIDs(ctx, s, ids)
 }
 
 // The remaining methods of store.Store are trivial, because a sender holds no data.

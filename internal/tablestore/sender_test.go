@@ -346,13 +346,8 @@ func TestOverPeerTransport(t *testing.T) {
 			t.Errorf("Random(%s) = %q, %t, %v and Size = %d, want %q", tenant, got, ok, err, size, want)
 		}
 	}
-	ids := must(remote.UsedIDs(ctx, "", 10)).IDs
-	if len(ids) != 1 || ids[0].ID != add.Options.ID || ids[0].Result.Value != quipu.Int(5) {
-		t.Fatalf("UsedIDs = %+v, want the ID of the add", ids)
-	}
-	ids[0].Name = "other"
-	if n := must(remote.ImportIDs(ctx, ids)); n != 1 || b.Stats().Forwarded < 10 {
-		t.Errorf("ImportIDs = %d after %d forwarded requests, want 1 after at least 10", n, b.Stats().Forwarded)
+	if n := b.Stats().Forwarded; n < 8 {
+		t.Errorf("got %d forwarded requests, want at least 8", n)
 	}
 
 	b.StepDown()
@@ -375,7 +370,7 @@ func FuzzRequest(f *testing.F) {
 	b.AddRecord(&store.Op{Kind: store.KindGet, Tenant: "t", Name: "n"}, 0, 1, nil)
 	for kind := range opTakeOver + 2 {
 		f.Add(ledger.AppendEntry(newRequest(kind, 0), &ledger.Entry{Type: ledger.EntryBatch, Batch: b}))
-		for _, body := range []any{"t", store.ListRequest{Tenant: "t", Limit: -1}, usedIDsRequest{Limit: 1 << 40}} {
+		for _, body := range []any{"t", store.ListRequest{Tenant: "t", Limit: -1}} {
 			f.Add(must(appendGob(newRequest(kind, 0), body)))
 		}
 	}

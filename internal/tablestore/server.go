@@ -32,7 +32,6 @@ const (
 	opList                        // store.ListRequest -> store.ListPage
 	opSize                        // tenant -> int64
 	opRandom                      // tenant -> name, or "" if there is none
-	opUsedIDs                     // usedIDsRequest -> store.UsedIDPage
 	opOffer                       // none -> none
 	opOfferUrgently               // none -> none
 	opTakeOver                    // uint64 epoch -> none
@@ -47,11 +46,6 @@ func (o op) timeout(deadline time.Duration) time.Duration {
 		return max(deadline, 2*time.Minute)
 	}
 	return deadline
-}
-
-type usedIDsRequest struct {
-	Cursor string
-	Limit  int
 }
 
 // The first byte of a response is one of the following.
@@ -158,7 +152,7 @@ func (s *server) handleRemote(from uint64, request []byte) []byte {
 		return errorResponse(errMalformedRequest)
 	}
 	o, size := op(request[0]), max(len(request), minRequestBytes)
-	key := pendingKey{from, binary.LittleEndian.Uint16(request[1:]), o >= opRead && o <= opUsedIDs}
+	key := pendingKey{from, binary.LittleEndian.Uint16(request[1:]), o >= opRead && o <= opRandom}
 	defer s.addPending(key, -size)
 	if s.addPending(key, size) > maxPendingBytes {
 		return errorResponse(errTooManyRequests)
@@ -241,10 +235,6 @@ func dispatch(ctx context.Context, o *owner, kind op, body, dst []byte) ([]byte,
 		return serveGob(body, dst, func(struct{}) (lsm.Root, error) { return sh.Snapshot(ctx) })
 	case opKeepSnapshot:
 		return serveGob(body, dst, func(root lsm.Root) (bool, error) { return sh.KeepSnapshot(ctx, root) == nil, nil })
-	case opUsedIDs:
-		return serveGob(body, dst, func(req usedIDsRequest) (store.UsedIDPage, error) {
-			return sh.UsedIDs(ctx, req.Cursor, min(max(req.Limit, 1), limit.ListPage))
-		})
 	}
 	return nil, errMalformedRequest
 }

@@ -135,8 +135,7 @@ func (c *Client) Ready(ctx context.Context) error {
 // do sends a request that is safe to repeat. See [transport.Transport.Do].
 func (c *Client) do(ctx context.Context, r transport.Request, body, response any, responseField string) error {
 	r.ResponseField = responseField
-	_, err := c.transport.Do(ctx, r, body, response)
-	return err
+	return c.transport.Do(ctx, r, body, response)
 }
 
 func get(path string, query url.Values) transport.Request {

@@ -74,12 +74,12 @@ type Entry struct {
 type Text string
 
 // Do sends a request that is safe to repeat. It encodes body, and decodes a successful response into response, unless they
-// are nil. The error is as for Entry.Err. repeated is true if an earlier attempt may have been applied too.
-func (t *Transport) Do(ctx context.Context, r Request, body, response any) (repeated bool, err error) {
+// are nil. The error is as for Entry.Err.
+func (t *Transport) Do(ctx context.Context, r Request, body, response any) (err error) {
 	e := &Entry{IsWrite: r.Method != http.MethodGet, ID: r.ID}
 	if body != nil {
 		if e.Body, err = json.Marshal(body); err != nil {
-			return false, quipu.Invalid("request", "cannot be encoded: %v", err)
+			return quipu.Invalid("request", "cannot be encoded: %v", err)
 		}
 	}
 	e.Decode = func(payload []byte) error {
@@ -99,7 +99,7 @@ func (t *Transport) Do(ctx context.Context, r Request, body, response any) (repe
 		reply.results = []json.RawMessage{payload}
 		return reply
 	})
-	return e.maybeApplied, e.Err
+	return e.Err
 }
 
 func hasField(payload []byte, name string) bool {

@@ -18,11 +18,6 @@ export interface components {
             replayed: boolean;
         };
         Counter: {
-            /**
-             * Format: int64
-             * @description Only for a hidden name: its expiry in milliseconds since the Unix epoch.
-             */
-            expireAtMs?: string;
             name: string;
             /** Format: int64 */
             revision: string;
@@ -85,13 +80,6 @@ export interface components {
         ItemSet: {
             /** Format: int64 */
             count: string;
-            /**
-             * Format: int64
-             * @description Only for a hidden name: its expiry in milliseconds since the Unix epoch.
-             */
-            expireAtMs?: string;
-            /** @description With members=true: all items of a small set. */
-            items?: string[];
             name: string;
             /** Format: int64 */
             revision: string;

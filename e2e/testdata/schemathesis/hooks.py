@@ -13,7 +13,7 @@ INEXPRESSIBLE = [
     r"key is missing: set it on all writes in an atomic batch",  # relates the query to the body
     r"(tenant|name|item) has \d+ bytes",  # maxLength counts characters, but the limit is in bytes
     r"name is not a hidden name of at most",  # the same, for a hidden name
-    r"name contains a control character",  # a hidden name without ?hidden=true: relates the query to the body or path
+    r"name contains a control character",  # a hidden name without ?hidden=true: relates the query to the body
     r'If-Match must be a quoted revision or \*, not "(\\")?\d{20,}',  # a number above 2^64-1 in a string
     r"quotas has .* more than once",  # compares two fields of the elements
     r"(a quota|are quotas) of the reservation",  # depends on the stored reservation
@@ -28,7 +28,7 @@ INEXPRESSIBLE = [
     r"step must be day or longer for a set|kind is required, because",  # depend on the stored history
     r"minutes are kept only",  # relates the step to the name, the labels and the clock
     r"id must be 1 to 512 bytes|labels make the series name \d+ bytes long",  # limits in bytes, of several fields
-    r"receipt is malformed|cursor (is not the cursor of a|belongs to another) report",  # opaque; only a server can produce a valid one
+    r"cursor (is not the cursor of a|belongs to another) report",  # opaque; only a server can produce a valid one
     r"body is not an OTLP metrics request|X-Scope-OrgID is not valid",  # the OTLP specification defines the body
 ]
 

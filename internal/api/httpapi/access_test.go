@@ -111,8 +111,6 @@ var accessCases = map[string][]accessCase{
 	"resetClock":         {{allowed: authtest.ClusterAdmins}},
 	"backup":             {{allowed: authtest.ClusterAdmins}},
 	"recordBackup":       {{allowed: authtest.ClusterAdmins}},
-	"listRequestIDs":     {{allowed: authtest.ClusterAdmins}},
-	"importRequestIDs":   {{allowed: authtest.ClusterAdmins}},
 	"pprofIndex":         {{"/debug/pprof/", "", authtest.ClusterAdmins}},
 	"pprof":              {{"/debug/pprof/threadcreate", "", authtest.ClusterAdmins}},
 	"openapi":            {{allowed: authtest.ValidTokens}},
@@ -173,7 +171,6 @@ func (s securedServer) do(caller, method, path, body string, header ...string) (
 type untouchable struct {
 	Backend
 	Cluster
-	store.IDMigrator
 	http.Handler
 }
 
@@ -185,7 +182,7 @@ func (u untouchable) Stale() (store.Reader, time.Duration) { return u, 0 }
 func newUntouchableServer(t *testing.T, f *authtest.Fixture) securedServer {
 	s := newSecuredServer(t, f, func(cfg *Config) {
 		u := untouchable{}
-		cfg.Backend, cfg.Cluster, cfg.RequestIDs, cfg.Metrics, cfg.Dashboard = u, u, u, u, u
+		cfg.Backend, cfg.Cluster, cfg.Metrics, cfg.Dashboard = u, u, u, u
 		cfg.Status = func(context.Context) wire.NodeStatus { panic("the status was read") }
 	})
 	s.onPanic = func(p any, _ []byte) { panic(p) }

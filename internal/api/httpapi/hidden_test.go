@@ -34,14 +34,12 @@ func TestHiddenNames(t *testing.T) {
 		{"GET", tenant + "/counters?cursor=AQ", "", 200, `"counters":[]`},
 		{"GET", tenant + "/sets", "", 200, `"sets":[]`},
 		{"GET", tenant + "/sets/%01s%2Fx/items", "", 400, `"field":"name"`},
-		{"GET", tenant + "/sets/%01s%2Fx/items?hidden=true", "", 200, `"items":["i"]`},
-		{"GET", tenant + "/sets?hidden=true", "", 200, `"sets":[{"name":"\u0001s/x","count":1`},
-		{"GET", tenant + "/counters?hidden=true&prefix=%01c", "", 200, `"counters":[{"name":"\u0001c","value":1.5`},
+		{"GET", tenant + "/counters?hidden=true", "", 400, `"field":"hidden"`},
 		{"GET", "/v1/tenants", "", 200, `"tenants":["default"]`},
 		{"DELETE", tenant, "", 200, ``},
 		{"GET", "/v1/tenants", "", 200, `"tenants":[]`},
 		{"POST", "/v1/batch?hidden=true", `[{"op":"add","name":"visible"}]`, 200, `"value":1`},
-		{"GET", tenant + "/counters?hidden=true", "", 200, `"counters":[]`},
+		{"POST", "/v1/batch?hidden=true", read, 200, `"value":0`},
 	})
 }
 
@@ -58,8 +56,6 @@ func TestHiddenNamesAccess(t *testing.T) {
 		{"read-other", exchange{"POST", "/v1/batch?hidden=true", write, 403, ""}},
 		{"write-t", exchange{"POST", "/v1/batch?hidden=true", write, 403, ""}},
 		{"write-other", exchange{"POST", "/v1/batch?hidden=true", write, 200, `"value":1,`}},
-		{"write-t", exchange{"GET", "/v1/tenants/other/counters?hidden=true", "", 403, ""}},
-		{"read-other", exchange{"GET", "/v1/tenants/other/counters?hidden=true", "", 200, `"value":1,`}},
 		{"read-other", exchange{"GET", "/v1/tenants", "", 200, `"tenants":["other"]`}},
 	} {
 		if status, got, _ := s.do(step.caller, step.method, step.path, step.body); status != step.status || !strings.Contains(got, step.want) {

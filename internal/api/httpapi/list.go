@@ -4,14 +4,12 @@ import (
 	"context"
 	"encoding/base64"
 	"net/http"
-	"slices"
 	"strconv"
 	"strings"
 
 	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/auth"
 	"github.com/quipudb/quipu/internal/limit"
-	"github.com/quipudb/quipu/internal/naming"
 	"github.com/quipudb/quipu/internal/store"
 	"github.com/quipudb/quipu/internal/wire"
 )
@@ -42,15 +40,7 @@ func parseListRequest(r *http.Request, target store.ListTarget, kind store.NameK
 		return req, quipu.Invalid("cursor", "is malformed")
 	}
 	req.After = string(after) // the dashboard's buckets.js builds such cursors, to skip names
-	entryBytes := nameBytes
-	if target == store.ListNames && wantsHidden(r) {
-		req.Target, entryBytes = store.ListHiddenNames, hiddenNameBytes
-	}
-	pageBytes := req.Limit * entryBytes
-	if wantsMembers(r) {
-		pageBytes += maxMembersPerPage * nameBytes
-	}
-	if err := connOf(r).reserve(pageBytes); err != nil {
+	if err := connOf(r).reserve(req.Limit * nameBytes); err != nil {
 		return req, err
 	}
 	if target == store.ListTenants {
@@ -61,12 +51,10 @@ func parseListRequest(r *http.Request, target store.ListTarget, kind store.NameK
 
 // listRoute returns a route that lists a tenant's names of the given kind, or the items or fields of one such name.
 func (a nameAPI) listRoute(target store.ListTarget, kind store.NameKind) route {
-	emptyPage := newListResponse(target, kind, store.ListPage{}, nil, wire.Stale{})
-	r := route{rule: auth.TenantRead, handler: a.handleList(target, kind), query: namesQuery, response: emptyPage}
+	emptyPage := newListResponse(target, kind, store.ListPage{}, wire.Stale{})
+	r := route{rule: auth.TenantRead, handler: a.handleList(target, kind), query: pageQuery, response: emptyPage}
 	if target == store.ListItems {
 		r.errorStatuses = []int{http.StatusConflict}
-	} else if kind != store.KindCounter {
-		r.query = append(slices.Clone(namesQuery), membersParam)
 	}
 	return r
 }
@@ -81,7 +69,7 @@ func (a nameAPI) handleList(target store.ListTarget, kind store.NameKind) handle
 		case target == store.ListNames:
 			err = a.admit(r, stat)
 		case target == store.ListItems: // a name of another kind must produce an error instead of an empty list
-			if err = wire.Validate(stat, wantsHidden(r)); err == nil {
+			if err = stat.Validate(); err == nil {
 				_, _, err = a.read(w, r, stat)
 			}
 		}
@@ -89,18 +77,14 @@ func (a nameAPI) handleList(target store.ListTarget, kind store.NameKind) handle
 			return err
 		}
 		var page store.ListPage
-		var members map[string]store.ListPage
 		age, err := a.withReader(w, r, func(ctx context.Context, reader store.Reader) (err error) {
 			page, err = reader.List(ctx, req)
-			if err == nil && wantsMembers(r) {
-				members, err = listMembers(ctx, reader, req.Tenant, &page)
-			}
 			return err
 		})
 		if err != nil {
 			return err
 		}
-		return writeJSON(w, r, newListResponse(target, kind, page, members, age))
+		return writeJSON(w, r, newListResponse(target, kind, page, age))
 	}
 }
 
@@ -132,9 +116,7 @@ type (
 	}
 )
 
-func newListResponse(
-	target store.ListTarget, kind store.NameKind, page store.ListPage, members map[string]store.ListPage, age wire.Stale,
-) any {
+func newListResponse(target store.ListTarget, kind store.NameKind, page store.ListPage, age wire.Stale) any {
 	rest := wire.Page{Stale: age}
 	if page.More {
 		rest.Cursor = base64.RawURLEncoding.EncodeToString([]byte(page.After))
@@ -142,25 +124,15 @@ func newListResponse(
 	name := func(e *store.ListEntry) string { return e.Name }
 	field := func(e *store.ListEntry) quipu.Field { return quipu.Field{Name: e.Name, Value: e.Value} }
 	counter := func(e *store.ListEntry) quipu.Counter {
-		c := quipu.Counter{Name: e.Name, Value: e.Value, Revision: e.Revision, TTLMs: ttl(e.ExpireAt, page.Now)}
-		if naming.IsHidden(e.Name) {
-			c.ExpireAtMs = e.ExpireAt // a migration must copy it exactly
-		}
-		return c
+		return quipu.Counter{Name: e.Name, Value: e.Value, Revision: e.Revision, TTLMs: ttl(e.ExpireAt, page.Now)}
 	}
 	set := func(e *store.ListEntry) quipu.ItemSet {
 		c := counter(e)
-		return quipu.ItemSet{
-			Name: c.Name, Count: c.Value.Floor(), Revision: c.Revision, TTLMs: c.TTLMs, ExpireAtMs: c.ExpireAtMs,
-			Items: convertEntries(members[e.Name], name),
-		}
+		return quipu.ItemSet{Name: c.Name, Count: c.Value.Floor(), Revision: c.Revision, TTLMs: c.TTLMs}
 	}
 	hash := func(e *store.ListEntry) quipu.Hash {
 		c := counter(e)
-		return quipu.Hash{
-			Name: c.Name, Count: c.Value.Floor(), Revision: c.Revision, TTLMs: c.TTLMs, ExpireAtMs: c.ExpireAtMs,
-			Fields: convertEntries(members[e.Name], field),
-		}
+		return quipu.Hash{Name: c.Name, Count: c.Value.Floor(), Revision: c.Revision, TTLMs: c.TTLMs}
 	}
 	switch {
 	case target == store.ListTenants:

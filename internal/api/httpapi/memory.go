@@ -15,7 +15,6 @@ import (
 	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/limit/budget"
-	"github.com/quipudb/quipu/internal/naming"
 )
 
 // This file connects the server to the memory budget. A connection reserves memory for the header as it
@@ -33,8 +32,7 @@ const (
 	// bodyFactor is the memory per byte of a body: the body, the decoded strings and the decoder's buffers.
 	bodyFactor = 4
 	// nameBytes covers an entry of a list: the entry, and its escaped JSON in two buffers.
-	nameBytes       = 4 * quipu.MaxNameBytes
-	hiddenNameBytes = 4 * naming.MaxHiddenBytes
+	nameBytes = 4 * quipu.MaxNameBytes
 )
 
 // decodedBytes estimates the memory that depends on the number of values in a JSON body: the operations,

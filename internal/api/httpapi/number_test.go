@@ -127,17 +127,3 @@ func FuzzNumber(f *testing.F) {
 		}
 	})
 }
-
-// TestVisibleNamesOmitExpireAt checks that a name without an expiry does not appear to have expired in 1970.
-func TestVisibleNamesOmitExpireAt(t *testing.T) {
-	const tenant = "/v1/tenants/default"
-	h := newTestHandler(t)
-	doRequest(h, "POST", tenant+"/counters/c/add", "")
-	doRequest(h, "PUT", tenant+"/sets/s/items/a", "")
-	for _, path := range []string{"/counters/c", "/counters/c?int64=string", "/counters", "/sets"} {
-		_, body, _ := doRequest(h, "GET", tenant+path, "")
-		if !strings.Contains(body, `"revision"`) || strings.Contains(body, "expireAtMs") {
-			t.Errorf("GET %s: got %s, want an entry without expireAtMs", path, body)
-		}
-	}
-}

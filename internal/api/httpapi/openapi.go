@@ -84,9 +84,6 @@ func (r *route) operation(registry huma.Registry) *huma.Operation {
 			asSubject(schema)
 		}
 		description := fmt.Sprintf("1 to %d bytes of UTF-8 without control characters, percent-encoded.", *schema.MaxLength)
-		if m[1] == "name" && slices.Contains(r.query, hiddenParam) {
-			allowHidden(schema)
-		}
 		op.Parameters = append(op.Parameters, &huma.Param{Name: m[1], In: "path", Required: true, Schema: schema, Description: description})
 	}
 	for _, q := range r.query {
@@ -145,8 +142,8 @@ func (r *route) declareStrings(registry huma.Registry, op *huma.Operation) {
 	if r.request != nil {
 		allowStrings(registry, schemaOf(registry, r.request), huma.TypeNumber)
 	}
-	// OTLP has its own encoding, and a token has no numbers. Exported request IDs must keep the form in which they are imported.
-	if !r.isV1() || r.mediaType != "" || r.path == otlpPath || r.id == "getToken" || r.id == "listRequestIDs" {
+	// OTLP has its own encoding, and a token has no numbers.
+	if !r.isV1() || r.mediaType != "" || r.path == otlpPath || r.id == "getToken" {
 		return
 	}
 	op.Parameters = append(op.Parameters, int64Param.describe())

@@ -91,12 +91,6 @@ var examples = map[string]struct {
 	"exportMetrics": {
 		"/v1/metrics", `{"resourceMetrics":[{"scopeMetrics":[{"metrics":[{"name":"g","gauge":{"dataPoints":[{}]}}]}]}]}`, `/v1/metrics []`,
 	},
-	"listRequestIDs": {"/v1/request-ids?limit=5", ``, `/v1/request-ids?prefix=x`},
-	"importRequestIDs": {
-		"/v1/request-ids",
-		`{"ids":[{"tenant":"t","name":"n","key":"k","ordinal":0,"receipt":"AwEAAAAAAAAAAAECAAAAAAAA"}]}`,
-		`/v1/request-ids {"ids":[{"tenant":"t","name":"n","key":"k","ordinal":0,"receipt":"x"}]}`,
-	},
 	"status":             {"/v1/status", ``, ``},
 	"postItems":          {"/items", `[{"id":"item1","tenant":"test"}]`, `/items [{"id":"item1"}]`},
 	"countTenantItems":   {"/items/test/count", ``, ``},
@@ -175,7 +169,7 @@ func fullConfig(t *testing.T) Config {
 	t.Cleanup(p.Close)
 	text := http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { w.Write([]byte("text")) })
 	return Config{
-		Backend: p, Metrics: text, Dashboard: text, Cluster: fakeCluster{}, RequestIDs: memStore,
+		Backend: p, Metrics: text, Dashboard: text, Cluster: fakeCluster{},
 		Status: exampleStatus, AllowFlush: allowFlush,
 	}
 }
@@ -354,7 +348,6 @@ func TestDocumentDeclaresStrings(t *testing.T) {
 		"UsageRow.value":         `["number","string"]`,
 		"WriteResponse.revision": `["integer","string"]`,
 		"Add.ttlMs":              `"integer"`,
-		"UsedID.ordinal":         `"integer"`,
 		"Problem.status":         `"integer"`,
 	} {
 		schema, property, _ := strings.Cut(field, ".")

@@ -54,7 +54,7 @@ var consistencyParam = queryParameter{
 var hiddenParam = queryParameter{
 	name: "hidden", schema: &huma.Schema{Type: huma.TypeBoolean},
 	description: "For Quipu's own tools: accept hidden names, which start with U+0001 and hold usage history, quotas and " +
-		"deduplication records. A list of counters, sets or hashes then has only the hidden names.",
+		"deduplication records.",
 }
 
 // int64Param is valid on every /v1 route, so routes do not list it.
@@ -82,8 +82,7 @@ var (
 			"With a table store, the batch is limited to one tenant and 512 KiB."},
 		consistencyParam, hiddenParam,
 	}
-	pageQuery  = []queryParameter{prefixParam, limitParam, cursorParam, consistencyParam}
-	namesQuery = []queryParameter{prefixParam, limitParam, cursorParam, consistencyParam, hiddenParam}
+	pageQuery = []queryParameter{prefixParam, limitParam, cursorParam, consistencyParam}
 )
 
 const tenantPath = "/v1/tenants/{tenant}"
@@ -108,9 +107,6 @@ func (s *Server) routeTable() []route {
 	})
 	if cfg.Cluster != nil {
 		table = append(table, clusterAPI{e, &s.failStop, cfg.Cluster, cfg.ClusterID, cfg.ReadTimeout, cfg.Logger}.routes()...)
-	}
-	if cfg.RequestIDs != nil {
-		table = append(table, (&migrationAPI{failStop: &s.failStop, ids: cfg.RequestIDs, deadline: cfg.Deadline}).routes()...)
 	}
 	if cfg.Metrics != nil {
 		table = append(table, route{

@@ -29,9 +29,8 @@ func asName(s *huma.Schema) *huma.Schema {
 }
 
 // allowHidden extends the constraints of asName to hidden names.
-func allowHidden(s *huma.Schema) *huma.Schema {
+func allowHidden(s *huma.Schema) {
 	s.MaxLength, s.Pattern = new(naming.MaxHiddenBytes), `^\x01?[^\x00-\x1f\x7f-\x9f]*$`
-	return s
 }
 
 // asRequestID constrains s to a valid request ID.
@@ -40,7 +39,7 @@ func asRequestID(s *huma.Schema) *huma.Schema {
 	return s
 }
 
-// base64Pattern matches the encoding of cursors and receipts: base64url without padding (RFC 4648).
+// base64Pattern matches the encoding of cursors: base64url without padding (RFC 4648).
 const base64Pattern = `^([A-Za-z0-9_-]{4})*([A-Za-z0-9_-]{2,3})?$`
 
 const labelNamePattern = `([a-zA-Z][a-zA-Z0-9_]*|_([a-zA-Z0-9][a-zA-Z0-9_]*)?)`
@@ -210,13 +209,6 @@ func newRegistry() huma.Registry {
 	labelName := object{"pattern": "^" + labelNamePattern + "$", "not": object{"const": "subject"}}
 	event.Properties["labels"].Extensions = object{"propertyNames": labelName}
 	event.Extensions = object{"not": object{"required": []string{"value", "item"}}}
-
-	id := schema(wire.UsedID{}).Properties
-	asName(id["tenant"])
-	allowHidden(id["name"])
-	asRequestID(id["key"])
-	id["ordinal"].Format, id["ordinal"].Maximum = "int64", new(float64(math.MaxUint32))
-	id["receipt"].MinLength, id["receipt"].Pattern = new(1), base64Pattern
 	return registry
 }
 

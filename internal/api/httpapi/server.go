@@ -65,8 +65,6 @@ type Config struct {
 	ClusterID string
 	// Cluster enables the node and backup routes.
 	Cluster Cluster
-	// RequestIDs enables the routes that export and import request IDs during a migration.
-	RequestIDs store.IDMigrator
 	// Metrics and Dashboard, if set, are served at /metrics, and at / and /assets/.
 	Metrics, Dashboard http.Handler
 	// Observe, if set, receives the duration of each request that Stats counts. pattern is the route's

@@ -3,7 +3,6 @@ package httpapi
 import (
 	"bufio"
 	"context"
-	"encoding/base64"
 	"errors"
 	"fmt"
 	"io"
@@ -155,20 +154,13 @@ func (panickingBackend) Call(context.Context, []store.Op) ([]store.Result, []str
 
 func (panickingBackend) Size(context.Context, string) (int64, error) { panic(panicMessage) }
 
-func (panickingBackend) UsedIDs(context.Context, string, int) (store.UsedIDPage, error) {
-	panic(panicMessage)
-}
-
-func (panickingBackend) ImportIDs(context.Context, []store.UsedID) (int, error) { panic(panicMessage) }
-
 // TestBackendPanicCrashes checks that a panic in the store terminates the process instead of being
 // recovered by net/http. It covers reads too, since any call may commit other callers' batches.
 func TestBackendPanicCrashes(t *testing.T) {
-	s, err := New(Config{Backend: panickingBackend{}, RequestIDs: panickingBackend{}})
+	s, err := New(Config{Backend: panickingBackend{}})
 	if err != nil {
 		t.Fatal(err)
 	}
-	receipt := base64.RawURLEncoding.EncodeToString((&store.Receipt{}).Append(nil))
 	for _, row := range []struct{ method, path, body string }{
 		{"POST", "/v1/tenants/default/counters/c/add", ``},
 		{"POST", "/v1/tenants/default/sets/s/items", `{"items":["a"]}`},
@@ -179,8 +171,6 @@ func TestBackendPanicCrashes(t *testing.T) {
 		{"POST", "/v1/batch", `[{"op":"get","name":"c"}]`},
 		{"GET", "/v1/tenants/default/metrics", ``},
 		{"POST", "/v1/tenants/default/reservations/r/settle", `{"amount":0}`},
-		{"GET", "/v1/request-ids", ``},
-		{"POST", "/v1/request-ids", `{"ids":[{"tenant":"t","name":"n","key":"k","ordinal":0,"receipt":"` + receipt + `"}]}`},
 	} {
 		crashed := false
 		s.onPanic = func(p any, stack []byte) {

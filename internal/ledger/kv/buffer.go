@@ -81,9 +81,6 @@ func (buf *Buffer) Undo(pos uint32) {
 	key[0] = undonePrefix
 }
 
-// Share appends the current pairs of other without copying them. Neither Add nor Undo may be called on buf afterwards.
-func (buf *Buffer) Share(other *Buffer) { buf.chunks = append(buf.chunks, other.chunks...) }
-
 // At returns the pair at pos. The slices alias the buffer.
 func (buf *Buffer) At(pos uint32) (key, value []byte) {
 	return decodePair(buf.chunks[pos/positionsPerChunk][pos%positionsPerChunk*align:])

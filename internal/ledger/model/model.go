@@ -7,7 +7,6 @@
 package model
 
 import (
-	"fmt"
 	"maps"
 	"math"
 	"math/rand/v2"
@@ -67,7 +66,7 @@ type idKey struct {
 
 // idRecord is the operation and result stored under a request ID.
 type idRecord struct {
-	op     store.Op // without the ID; a KindImportID describes the original operation
+	op     store.Op // without the ID
 	result store.Result
 	reply  string
 }
@@ -294,13 +293,9 @@ func (m *Model) isIDAhead(id store.RequestID) bool {
 	return id.IsUUIDv7 && id.Time() > m.time+m.settings.MaxClockSkewMs
 }
 
-// isIDExpired reports whether op's request ID is too old to deduplicate. The age of an opaque key is
-// known only for KindImportID, which carries the time of the ID's first use.
+// isIDExpired reports whether op's request ID is too old to deduplicate. The age of an opaque key is unknown.
 func (m *Model) isIDExpired(op *store.Op) bool {
 	id := op.ID()
-	if !id.IsUUIDv7 && op.Kind == store.KindImportID {
-		return store.NewReceipt(op, store.Result{}).Result.Now <= m.time-m.settings.RetentionMs
-	}
 	return id.IsUUIDv7 && id.Time() <= m.watermark
 }
 
@@ -333,10 +328,6 @@ func (m *Model) lookupID(op *store.Op) (idStatus, idRecord) {
 }
 
 func sameOperation(a, b *store.Op) bool {
-	if a.Kind == store.KindImportID || b.Kind == store.KindImportID {
-		receipt := store.NewReceipt(a, store.Result{})
-		return receipt.Matches(b)
-	}
 	if a.Kind == store.KindCall && b.Kind == store.KindCall {
 		return store.Fingerprint(a) == store.Fingerprint(b)
 	}
@@ -351,18 +342,14 @@ func (m *Model) recordID(op *store.Op, res store.Result) {
 	key := idKey{strings.Clone(op.Tenant), strings.Clone(op.Name), strings.Clone(id.Key), id.Ordinal}
 	o := *op.Options
 	o.ID, o.NewName = store.RequestID{}, strings.Clone(o.NewName)
-	receipt := store.NewReceipt(op, res)
-	stored := idRecord{op: store.Op{Kind: op.Kind, Member: strings.Clone(op.Member), Value: op.Value, Options: &o}, result: receipt.Result}
+	stored := idRecord{op: store.Op{Kind: op.Kind, Member: strings.Clone(op.Member), Value: op.Value, Options: &o}, result: res}
 	store.SetPayload(&stored.op, strings.Clone(store.Payload(op)))
-	if stored.reply = receipt.Reply; op.Kind == store.KindCall {
+	if op.Kind == store.KindCall {
 		stored.reply = m.reply
 	}
-	switch {
-	case id.IsUUIDv7:
+	if id.IsUUIDv7 {
 		m.uuidIDs[key] = stored
-	case op.Kind == store.KindImportID && receipt.Result.Now <= m.idGenerationStart:
-		m.opaqueIDs[1][key] = stored // the migrated ID was first used before the current generation
-	default:
+	} else {
 		m.opaqueIDs[0][key] = stored
 	}
 }
@@ -606,8 +593,6 @@ func (m *Model) applyOp(op *store.Op) store.Result {
 		return m.dropTenant(op.Tenant)
 	case store.KindDropAll:
 		return m.dropAll()
-	case store.KindImportID:
-		return store.Result{Now: m.time, Revision: m.opNumber}
 	case store.KindCall:
 		return m.applyCall(op)
 	}
@@ -959,31 +944,22 @@ func (m *Model) Time() int64 { return m.time }
 // LastOpNumber returns the number of the last operation applied.
 func (m *Model) LastOpNumber() uint64 { return m.opNumber }
 
-// UsedIDs returns a page of the retained request IDs. cursor is the Next field of the previous page,
-// or "" for the first page.
-func (m *Model) UsedIDs(cursor string, limit int) store.UsedIDPage {
-	all := make(map[string]store.UsedID)
+// ScopedID is a request ID together with its scope.
+type ScopedID struct {
+	Tenant, Name string
+	ID           store.RequestID
+}
+
+// Receipts returns the receipts of all retained request IDs.
+func (m *Model) Receipts() map[ScopedID]store.Receipt {
+	all := make(map[ScopedID]store.Receipt)
 	for i, ids := range []map[idKey]idRecord{m.uuidIDs, m.opaqueIDs[0], m.opaqueIDs[1]} {
 		for key, stored := range ids {
 			id := store.RequestID{Key: key.key, Ordinal: key.ordinal, IsUUIDv7: i == 0}
-			u := store.UsedID{Tenant: key.tenant, Name: key.name, ID: id, Receipt: store.NewReceipt(&stored.op, stored.result)}
-			u.Reply = stored.reply
-			all[fmt.Sprintf("%s\x00%s\x00%s\x00%d", key.tenant, key.name, id, id.Ordinal)] = u
+			receipt := store.NewReceipt(&stored.op, stored.result)
+			receipt.Reply = stored.reply
+			all[ScopedID{key.tenant, key.name, id}] = receipt
 		}
 	}
-	page := store.UsedIDPage{RetentionMs: m.time - m.watermark, MaxClockSkewMs: m.settings.MaxClockSkewMs}
-	cursors := slices.Sorted(maps.Keys(all))
-	first, found := slices.BinarySearch(cursors, cursor)
-	if found {
-		first++
-	}
-	for _, next := range cursors[first:] {
-		if len(page.IDs) == limit {
-			return page
-		}
-		page.IDs = append(page.IDs, all[next])
-		page.Next = next
-	}
-	page.Next = ""
-	return page
+	return all
 }

@@ -20,8 +20,7 @@ import (
 // two minutes, and grows with MaxIdle. The names thus bound the number of a tenant's markers at 33 for each of 15
 // intervals, whatever the scrapers request.
 const (
-	// MarkerPrefix starts the name of every marker. A migration must not copy markers, because it changes revisions.
-	MarkerPrefix = naming.HiddenPrefix + "s/"
+	markerPrefix = naming.HiddenPrefix + "s/"
 	// MaxIdle spans at most markersPerIdle intervals. A marker lives twice as long.
 	markersPerIdle = 16
 	// markerTimeout limits how long a marker can delay a scrape.
@@ -45,10 +44,10 @@ func readMarkers(ctx context.Context, r store.Reader, req *Request, now int64) (
 		interval *= 2
 	}
 	state := idleState{
-		marker: fmt.Sprintf("%s%d/%d", MarkerPrefix, interval/time.Minute, now/interval.Milliseconds()),
+		marker: fmt.Sprintf("%s%d/%d", markerPrefix, interval/time.Minute, now/interval.Milliseconds()),
 		ttl:    2 * markersPerIdle * interval,
 	}
-	markers := store.ListRequest{Target: store.ListHiddenNames, Tenant: req.Tenant, Prefix: MarkerPrefix}
+	markers := store.ListRequest{Target: store.ListHiddenNames, Tenant: req.Tenant, Prefix: markerPrefix}
 	err := metering.Scan(ctx, r, markers, func(e *store.ListEntry) error {
 		if e.Name == state.marker {
 			state.marker = ""

@@ -28,7 +28,7 @@ const (
 	maxIDHashes = 8
 
 	// recordMargin is the minimum time for which a record outlasts its event's deadline. It covers the difference
-	// between the clocks of the two clusters in a migration.
+	// between the clocks of two clusters when a backup of one is restored into the other.
 	recordMargin = limit.MaxClockSkew
 )
 

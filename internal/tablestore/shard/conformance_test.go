@@ -135,10 +135,6 @@ func (s *localStore) Submit(b *store.Batch, done func(*store.Batch)) {
 	}
 }
 
-func (s *localStore) ImportIDs(ctx context.Context, ids []store.UsedID) (int, error) {
-	return store.SubmitImportedIDs(ctx, s, ids)
-}
-
 func (s *localStore) MaxInFlight() int                              { return 1 }
 func (s *localStore) Resident([]store.Op, []uint64, []uint32) bool  { return true }
 func (s *localStore) Load(context.Context, []store.Op) error        { return nil }

@@ -244,13 +244,6 @@ func (s *Shard) Random(ctx context.Context, tenant string) (name string, ok bool
 	return name, name != "", err
 }
 
-// UsedIDs is store.IDMigrator.UsedIDs for this shard.
-func (s *Shard) UsedIDs(ctx context.Context, cursor string, limit int) (store.UsedIDPage, error) {
-	return read(ctx, s, func(ctx context.Context, _ int64) (store.UsedIDPage, error) {
-		return s.ledger.UsedIDs(ctx, cursor, limit)
-	})
-}
-
 // Snapshot returns a root that holds every write that was acknowledged before the call. Unless the shard is taken over,
 // its blobs exist for lsm.PinDuration.
 func (s *Shard) Snapshot(ctx context.Context) (lsm.Root, error) {

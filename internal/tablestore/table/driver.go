@@ -40,7 +40,7 @@ func (l Layout) WithDefaults() (Layout, error) {
 
 // Match returns an error if a non-zero field of l differs from the stored layout.
 func (l Layout) Match(stored Layout) error {
-	const remedy = "the layout is fixed: to change it, initialize a new database and copy the data with quipu migrate"
+	const remedy = "the layout is fixed: to change it, run quipu backup, and then quipu restore into a new database"
 	if shards := cmp.Or(l.Shards, stored.Shards); shards != stored.Shards {
 		return Finding{Remedy: remedy, Problem: fmt.Sprintf("the database has %d shards, not %d", stored.Shards, shards)}
 	}
@@ -57,8 +57,8 @@ func CheckSchemaVersion(kind, name string, stored, supported int) error {
 	case stored > supported:
 		return Finding{Problem: problem, Remedy: "upgrade Quipu"}
 	case stored < supported:
-		return Finding{Problem: problem, Remedy: "keep serving it with the earlier version of Quipu, " +
-			"use this version to initialize and serve a new " + kind + ", and then copy the data with its quipu migrate"}
+		return Finding{Problem: problem, Remedy: "run quipu backup with the earlier version of Quipu, " +
+			"and then use this version to initialize a new " + kind + " and run quipu restore"}
 	}
 	return nil
 }

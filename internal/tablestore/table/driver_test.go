@@ -30,7 +30,7 @@ func TestLayoutMatch(t *testing.T) {
 		}
 	}
 	for _, different := range []Layout{{Shards: 3}, {ClusterID: [16]byte{2}}} {
-		if err := different.Match(stored); err == nil || !strings.Contains(err.Error(), "quipu migrate") {
+		if err := different.Match(stored); err == nil || !strings.Contains(err.Error(), "quipu restore") {
 			t.Errorf("%+v: got %v, want an error with the remedy", different, err)
 		}
 	}

@@ -353,45 +353,15 @@ func TestRequestIDsWithQuotes(t *testing.T) {
 // TestWithQuery checks that one atomic batch can write visible and hidden names, but only with ?hidden=true.
 func TestWithQuery(t *testing.T) {
 	ctx, c := t.Context(), newClient(t, client.Config{Servers: []string{serve(t, newAPIHandler(t))}})
-	const counter, set = naming.HiddenPrefix + "c", naming.HiddenPrefix + `s/{a="%"}`
-	inOneHour := time.Now().Add(time.Hour).UnixMilli()
 	ops := []client.Op{
 		{Kind: client.KindAdd, Name: "visible", Value: quipu.Int(1)},
-		{Kind: client.KindAdd, Name: counter, Value: quipu.Int(2), ExpireAtMs: inOneHour},
-		{Kind: client.KindAddItem, Name: set, Member: "i"},
-		{Kind: client.KindExpire, Name: set, ExpireAtMs: inOneHour},
-	}
-	if _, err := c.Atomic(ctx, ops); !errors.Is(err, quipu.ErrInvalid) {
-		t.Fatalf("without the query: got %v, want ErrInvalid", err)
+		{Kind: client.KindAdd, Name: naming.HiddenPrefix + "c", Value: quipu.Int(2)},
 	}
 	hidden := c.WithTransport(c.Transport().WithQuery(url.Values{"hidden": {"true"}}))
 	if _, err := hidden.Atomic(ctx, ops); err != nil {
 		t.Fatal(err)
 	}
-
-	var listed []string
-	record := func(name string, ttlMs int64, err error) {
-		t.Helper()
-		if err != nil || naming.IsHidden(name) != (ttlMs > 0) || ttlMs > (2*time.Hour).Milliseconds() {
-			t.Errorf("%q: got TTL %d ms, %v", name, ttlMs, err)
-		}
-		listed = append(listed, name)
-	}
-	for _, c := range []*client.Client{c, hidden} {
-		for e, err := range c.Counters(ctx, "") {
-			record(e.Name, e.TTLMs, err)
-		}
-		for e, err := range c.Sets(ctx) {
-			record(e.Name, e.TTLMs, err)
-		}
-	}
-	for item, err := range hidden.Items(ctx, set) {
-		record(item, 0, err)
-	}
-	for tenant, err := range c.Tenants(ctx) {
-		record(tenant, 0, err)
-	}
-	if want := []string{"visible", counter, set, "i", quipu.DefaultTenant}; !slices.Equal(listed, want) {
-		t.Errorf("listed %q, want %q", listed, want)
+	if _, err := c.Atomic(ctx, ops); !errors.Is(err, quipu.ErrInvalid) {
+		t.Fatalf("without the query: got %v, want ErrInvalid", err)
 	}
 }

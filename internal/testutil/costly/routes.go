@@ -129,7 +129,7 @@ func routeCases() []Case {
 		write("addItem", "PUT", set+"/items/"+name, "{}"), write("removeItem", "DELETE", set+"/items/"+name, "{}"),
 		post("addItems", tenantPath+"/sets/items/items", `{"items":[`, "]}", func(i int) string { return `"` + pad("", i, mediumBytes) + `"` }),
 		write("deleteSet", "DELETE", set, "{}"), get("hasItem", tenantPath+"/sets/listed/items/"+longName(0)),
-		get("countItems", tenantPath+"/sets/listed/count"), get("listSets", tenantPath+"/sets"+page+"&members=true"),
+		get("countItems", tenantPath+"/sets/listed/count"), get("listSets", tenantPath+"/sets"+page),
 		get("listItems", tenantPath+"/sets/listed/items"+page), get("countTenantItems", "/items/"+Tenant+"/count"),
 		post("postItems", "/items", "[", "]", func(i int) string {
 			skipped := strings.Repeat("[],", 300) // the route ignores unknown fields
@@ -140,7 +140,6 @@ func routeCases() []Case {
 		write("removeField", "DELETE", hash+"/fields/"+name, "{}"), write("deleteHash", "DELETE", hash, "{}"),
 		get("getField", tenantPath+"/hashes/fields/fields/"+longName(0)), get("listHashes", tenantPath+"/hashes"+page),
 		get("listFields", tenantPath+"/hashes/fields/fields"+page),
-		get("listHashes", tenantPath+"/hashes"+page+"&members=true&hidden=true").variant("members"),
 
 		post("batch", "/v1/batch?atomic=true", "[", "]", func(i int) string {
 			return fmt.Sprintf(`{"op":"add","tenant":%q,"name":%q,"key":"k","ttlMs":%s}`, Tenant, pad("c", i, mediumBytes), never)
@@ -167,7 +166,7 @@ func routeCases() []Case {
 		{Operation: "exportMetricsGRPC", Encode: exportGRPC},
 
 		get("listNodes", "/v1/nodes"), get("getClock", "/v1/clock"), get("backup", "/v1/backup"),
-		get("listRequestIDs", "/v1/request-ids"+page), get("status", "/v1/status"), get("getToken", "/v1/token"),
+		get("status", "/v1/status"), get("getToken", "/v1/token"),
 		get("health", "/health"), get("livez", "/livez"), get("readyz", "/readyz"), get("openapi", "/openapi.json"),
 		get("metrics", "/metrics"), get("dashboard", "/"), get("pprofIndex", "/debug/pprof/"), get("pprof", "/debug/pprof/heap"),
 		route("resetClock", "POST", "/v1/clock/reset", http.StatusOK, noBody),
@@ -178,10 +177,5 @@ func routeCases() []Case {
 		route("nodeCounters", "GET", "/v1/nodes/"+name[:255]+"/counters", http.StatusNotFound, noBody),
 		route("removeNode", "DELETE", "/v1/nodes/"+name[:255], http.StatusNotFound, noBody),
 		route("transferLeadership", "POST", "/v1/nodes/"+name[:255]+"/transfer", http.StatusConflict, noBody),
-		route("importRequestIDs", "POST", "/v1/request-ids", http.StatusBadRequest, func() []byte {
-			return padBody(list(`{"ids":[`, "]}", limit.ListPage, func(i int) string {
-				return fmt.Sprintf(`{"tenant":%q,"name":%q,"key":"k","ordinal":0,"receipt":%q}`, Tenant, longName(i), strings.Repeat("A", 8<<10))
-			}))
-		}),
 	}
 }

@@ -175,16 +175,3 @@ func (s *Store) Random(_ context.Context, tenant string) (string, bool, error) {
 	name, ok := s.model.Random(tenant)
 	return name, ok, nil
 }
-
-// UsedIDs implements store.Store.
-func (s *Store) UsedIDs(_ context.Context, cursor string, limit int) (store.UsedIDPage, error) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.sweep()
-	return s.model.UsedIDs(cursor, limit), nil
-}
-
-// ImportIDs implements store.Store.
-func (s *Store) ImportIDs(ctx context.Context, ids []store.UsedID) (added int, err error) {
-	return store.SubmitImportedIDs(ctx, s, ids)
-}

@@ -23,8 +23,6 @@ type Generator struct {
 	LastOpNumber func() uint64
 	// RetentionMs is the store's request ID retention.
 	RetentionMs int64
-	// ImportIDs enables KindImportID operations.
-	ImportIDs bool
 	// MaxNames enables name limits in half of the batches.
 	MaxNames bool
 	// Calls enables KindCall operations for Evaluator.
@@ -55,9 +53,6 @@ func pick[T any](rng *rand.Rand, s []T) T { return s[rng.IntN(len(s))] }
 // Op returns a random operation.
 func (g *Generator) Op() store.Op {
 	rng := g.Rand
-	if g.ImportIDs && rng.IntN(40) == 0 {
-		return g.importIDOp()
-	}
 	if g.Calls && rng.IntN(25) == 0 {
 		return g.callOp()
 	}
@@ -131,20 +126,6 @@ func (g *Generator) makeRename(op *store.Op) {
 	if naming.IsHidden(op.Options.NewName) || g.Rand.IntN(3) == 0 {
 		op.Options.NewName = pick(g.Rand, hashNames)
 	}
-}
-
-// importIDOp returns a KindImportID operation that holds the receipt of a random operation.
-func (g *Generator) importIDOp() store.Op {
-	o := g.Op()
-	if o.Options == nil {
-		o.Options = new(store.Options)
-	}
-	receipt := store.NewReceipt(&o, store.Result{
-		Kind: g.nameKind(), Value: quipu.NewDecimal(g.Rand.Int64N(100), g.fraction()),
-		Old: quipu.NewDecimal(0, g.fraction()), Now: g.Now() - g.Rand.Int64N(2*g.RetentionMs),
-	})
-	used := store.UsedID{Tenant: o.Tenant, Name: o.Name, ID: g.id(), Receipt: receipt}
-	return used.ImportOp()
 }
 
 func (g *Generator) nameKind() store.NameKind {
@@ -265,7 +246,7 @@ func (g *Generator) Batch(batches ...*store.Batch) {
 		var ops []store.Op
 		for range group.Count {
 			op := g.Op()
-			if op.Kind == store.KindSweep || op.Kind == store.KindImportID || op.Kind == store.KindCall && group.AllOrNothing {
+			if op.Kind == store.KindSweep || op.Kind == store.KindCall && group.AllOrNothing {
 				op = store.Op{Kind: store.KindGet, Tenant: pick(rng, Tenants), Name: pick(rng, Names)} // never sent in such a group
 			}
 			// An atomic group is valid only if all of its writes have an ID or none does. Make most

@@ -161,7 +161,7 @@ func testRevisions(h *harness) {
 	}
 }
 
-// kinds returns all operation kinds except KindImportID and calls, which have their own cases.
+// kinds returns all operation kinds except calls, which have their own cases.
 func kinds() []store.Kind {
 	all := []store.Kind{store.KindSweep}
 	for k := store.Kind(1); k.Valid(); k++ {

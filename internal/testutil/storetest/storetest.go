@@ -97,8 +97,6 @@ var cases = []struct {
 	{"every operation", testEveryKind},
 	{"coalesced adds", testCoalescedAdds},
 	{"request IDs", testRequestIDs},
-	{"imported request IDs", testImportedIDs},
-	{"imported request ID retention", testImportedIDRetention},
 	{"atomic groups", testAtomicGroups},
 	{"non-atomic groups", testNonAtomicGroups},
 	{"duplicate request IDs in groups", testDuplicateIDsInGroups},

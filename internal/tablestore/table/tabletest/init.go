@@ -34,7 +34,7 @@ func RunInit(t *testing.T, initialize func(table.Layout) error, open func() (tab
 	}
 	for i, id := range ids {
 		if id != [16]byte{} && id != layout.ClusterID {
-			WantError(t, "concurrent Init with another layout", errs[i], "quipu migrate")
+			WantError(t, "concurrent Init with another layout", errs[i], "quipu restore")
 		} else if errs[i] != nil {
 			t.Errorf("concurrent Init with cluster ID %x: %v", id, errs[i])
 		}
@@ -48,7 +48,7 @@ func RunInit(t *testing.T, initialize func(table.Layout) error, open func() (tab
 	f.putBlob(f.blob(1), []byte("kept"))
 	f.must(initialize(table.Layout{}))
 	f.must(initialize(layout))
-	WantError(t, "Init with more shards", initialize(table.Layout{Shards: 3}), "quipu migrate")
+	WantError(t, "Init with more shards", initialize(table.Layout{Shards: 3}), "quipu restore")
 
 	f.db, err = open()
 	f.must(err)

@@ -1,9 +1,6 @@
 package store
 
 import (
-	"bytes"
-	"encoding/binary"
-	"math"
 	"testing"
 
 	"github.com/quipudb/quipu/clients/go/quipu"
@@ -40,28 +37,4 @@ func TestReceiptMatches(t *testing.T) {
 			}
 		}
 	}
-}
-
-// FuzzParseReceipt checks that ParseReceipt never panics and that valid receipts round-trip.
-func FuzzParseReceipt(f *testing.F) {
-	receipt := Receipt{Fingerprint: 7, Reply: ":1\r\n", Result: Result{
-		Existed: true, Changed: true, Kind: KindCounter, MemberExisted: true, Revision: math.MaxUint64, ExpireAt: 3, Now: 4,
-		Value: quipu.NewDecimal(-1, quipu.FractionScale-1), Old: quipu.NewDecimal(math.MaxInt64, 1),
-	}}
-	if got, err := ParseReceipt(receipt.Append(nil)); err != nil || got != receipt {
-		f.Fatalf("round trip: got %+v, %v; want %+v", got, err, receipt)
-	}
-	f.Add(receipt.Append(nil))
-	f.Add((&Receipt{}).Append(nil))
-	largestFraction, one := binary.AppendUvarint(nil, quipu.FractionScale-1), binary.AppendUvarint(nil, quipu.FractionScale)
-	f.Add(bytes.Replace(receipt.Append(nil), largestFraction, one, 1))
-	f.Fuzz(func(t *testing.T, data []byte) {
-		receipt, err := ParseReceipt(data)
-		if err != nil {
-			return
-		}
-		if got, err := ParseReceipt(receipt.Append(nil)); err != nil || got != receipt {
-			t.Fatalf("round trip: got %+v, %v; want %+v", got, err, receipt)
-		}
-	})
 }
