@@ -15,6 +15,15 @@ func (c *Caller) Audit(action, target, result string) {
 	c.log(slog.LevelInfo, "admin action", action, target, slog.String("result", result))
 }
 
+// AuditFrequent is like Audit for an action that a client may repeat many times per second. It limits
+// the records of each token. c must be authenticated.
+func (c *Caller) AuditFrequent(action, target, result string) {
+	if suppressed, ok := c.token.frequentLog.allow(c.guard.now()); ok {
+		c.log(slog.LevelInfo, "admin action", action, target,
+			slog.String("result", result), slog.Int("suppressed", suppressed))
+	}
+}
+
 // Denied counts a request that did not meet rule, and logs it unless the log is being flooded. code is the
 // result of Check. Each token has its own limits, so that one client cannot hide the attempts of another.
 func (c *Caller) Denied(code quipu.Code, rule Rule, action, target string) {
@@ -38,7 +47,7 @@ func (c *Caller) Denied(code quipu.Code, rule Rule, action, target string) {
 // maxTargetBytes limits the client input in a log record.
 const maxTargetBytes = 1024
 
-func (c *Caller) log(level slog.Level, message, action, target string, extra slog.Attr) {
+func (c *Caller) log(level slog.Level, message, action, target string, extra ...slog.Attr) {
 	name := c.rejected
 	if c.token != nil {
 		name = c.token.Name
@@ -46,8 +55,9 @@ func (c *Caller) log(level slog.Level, message, action, target string, extra slo
 	record := slog.NewRecord(c.guard.now(), level, message, 0)
 	record.AddAttrs(
 		slog.String("action", action), slog.String("target", redact(target[:min(len(target), maxTargetBytes)])),
-		slog.String("token", name), slog.String("client", c.addr), extra,
+		slog.String("token", name), slog.String("client", c.addr),
 	)
+	record.AddAttrs(extra...)
 	_ = c.guard.logger.Handler().Handle(context.Background(), record) // a failure to log cannot be logged
 }
 

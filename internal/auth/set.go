@@ -22,6 +22,7 @@ type entry struct {
 	level         int
 	sortedTenants []string
 	denialLog     logLimits
+	frequentLog   logLimiter // see Caller.AuditFrequent
 }
 
 // NewSet validates tokens and returns them as a Set. Names and hashes must be unique.

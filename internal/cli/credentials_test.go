@@ -85,6 +85,8 @@ func TestCredentials(t *testing.T) {
 	t.Setenv("QUIPU_TOKEN", wrong)
 	expectOutput(t, "get hits"+admin, "1") // the flag overrides the variable
 	expectExit(t, "add hits --token-file "+f.reader, exitFailure, "check the token's permissions")
+	// The log has no new lines, so only the initial check can reject the token.
+	expectExit(t, "import "+log+" --token-file "+f.reader, exitFailure, "admin permission for the tenant")
 	for args, code := range map[string]int{
 		"get hits": exitFailure, "get hits --token-file " + wrong: exitUsage, "get hits --server https://:" + wrong + "@" + addr: exitUsage,
 		"get hits --token x" + admin: exitUsage, "get --help": 0,

@@ -36,6 +36,7 @@ func (*importCmd) Help() string {
 	return `Updates these counters in the tenant: requests, status/CODE, status/2xx and so on, errors (status
 400 and above), bytes, lines/unparsed and path/PATH. Adds client addresses to the item set "clients".
 Also records requests, errors, bytes and clients by each line's own time; see quipu usage.
+If the server requires a token, it must have the admin permission for the tenant.
 
 A log is recognized by its content. No line is counted twice, even if you import the log again after it
 was renamed or compressed, run several importers at once, or kill the importer or the server.
@@ -115,9 +116,16 @@ func (c *importCmd) Run(ctx context.Context) error {
 }
 
 func (c *importCmd) connect(ctx context.Context) (*client.Client, error) {
-	// Fail fast on a wrong address. Once it has started, the importer waits out server failures.
-	if err := c.checkReady(ctx); err != nil {
+	// Fail fast on a wrong address or token. Once it has started, the importer waits out server failures.
+	probe, err := c.client()
+	if err != nil {
 		return nil, err
+	}
+	if err = probe.Ready(ctx); err == nil {
+		err = accesslog.CheckAccess(ctx, probe)
+	}
+	if err != nil {
+		return nil, c.endpoint().explain(err)
 	}
 	// With --follow, the importer retries with a short timeout, so that it still notices log rotations
 	// while it waits.

@@ -2,6 +2,7 @@ package httpapi
 
 import (
 	"context"
+	"errors"
 	"net"
 	"net/http"
 	"net/netip"
@@ -11,6 +12,7 @@ import (
 
 	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/auth"
+	"github.com/quipudb/quipu/internal/store"
 )
 
 // Access is checked twice. withAccessCheck applies the route's rule before the body is read.
@@ -137,4 +139,32 @@ func serveAudited(w http.ResponseWriter, r *http.Request, a *access, next handle
 	next.ServeHTTP(out, r)
 	out.start(http.StatusOK) // in case the response is empty
 	aborted = false
+}
+
+// authorizeHidden returns an error unless the caller is an administrator of every tenant in ops.
+// checkedBackend cannot apply this rule, because events and quotas use hidden names on behalf of any token.
+func authorizeHidden(ctx context.Context, ops []store.Op) error {
+	a := currentAccess(ctx)
+	for i := range ops {
+		err := a.require(auth.TenantAdmin, ops[i].Tenant)
+		if errors.Is(err, quipu.ErrForbidden) {
+			return forbidden("access to hidden names requires " + auth.TenantAdmin.Requirement())
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// auditHiddenWrites logs each tenant to which an authorized batch with ?hidden=true has sent a write.
+func auditHiddenWrites(ctx context.Context, ops []store.Op, status int) {
+	a := ctx.Value(accessKey{}).(*access) // not refreshed, because the token may be revoked by now
+	logged := make(map[string]bool)
+	for _, op := range ops {
+		if !op.Kind.IsRead() && !logged[op.Tenant] {
+			logged[op.Tenant] = true
+			a.AuditFrequent("writeHidden", op.Tenant, strconv.Itoa(status))
+		}
+	}
 }

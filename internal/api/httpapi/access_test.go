@@ -83,6 +83,9 @@ var accessCases = map[string][]accessCase{
 		{"/v1/batch", `[{"op":"get","tenant":"t","name":"c"},{"op":"expire","tenant":"t","name":"c","ttlMs":9999}]`, authtest.Writers},
 		{"/v1/batch", `[{"op":"add","tenant":"t","name":"c"},{"op":"get","tenant":"other","name":"c"}]`, "write-all admin-all"},
 		{"/v1/batch", `[{"op":"add","tenant":"t","name":"c"},{"op":"add","name":"c"}]`, "write-all admin-all"},
+		{"/v1/batch?hidden=true", `[{"op":"get","tenant":"t","name":"\u0001c"}]`, authtest.TenantAdmins},
+		{"/v1/batch?hidden=true", `[{"op":"add","tenant":"t","name":"\u0001c"}]`, authtest.TenantAdmins},
+		{"/v1/batch?hidden=true", `[{"op":"add","tenant":"t","name":"c"},{"op":"get","name":"\u0001c"}]`, authtest.ClusterAdmins},
 	},
 	"exportMetrics":     {{allowed: authtest.Writers + " admin-other write-other"}}, // each writes to its own tenant
 	"exportMetricsGRPC": {{path: otlpGRPCPath, allowed: authtest.Writers + " admin-other write-other"}},
@@ -232,7 +235,11 @@ func checkAccess(t *testing.T, allowing, denying securedServer, route *route, c 
 	switch {
 	case c.allowed.Has(caller):
 		s, wantStatus, wantBody, wantLog = allowing, 200, "", ""
-		if c.allowed == authtest.TenantAdmins || c.allowed == authtest.ClusterAdmins {
+		if strings.HasSuffix(c.path, "?hidden=true") {
+			if strings.Contains(c.body, `"add"`) {
+				wantLog = `"admin action" action=writeHidden target=t token=` + caller
+			}
+		} else if c.allowed == authtest.TenantAdmins || c.allowed == authtest.ClusterAdmins {
 			path, _, _ := strings.Cut(c.path, "?")
 			switch route.id {
 			case "setQuotaUsage":

@@ -136,7 +136,11 @@ func (a batchAPI) handleBatch(w http.ResponseWriter, r *http.Request) error {
 	if err != nil {
 		return err
 	}
-	ops, err := parseBatch(r.Context(), a.gate, body, headerID, wantsHidden(r))
+	hidden := r.URL.Query().Get(hiddenParam.name) == "true"
+	ops, err := parseBatch(r.Context(), a.gate, body, headerID, hidden)
+	if err == nil && hidden {
+		err = authorizeHidden(r.Context(), ops)
+	}
 	if err != nil {
 		return err
 	}
@@ -175,6 +179,9 @@ func (a batchAPI) handleBatch(w http.ResponseWriter, r *http.Request) error {
 	if failure := primaryFailure(results); failure >= 0 && (atomic || isRequestFailure(results)) {
 		status = statusOf(results[failure].Code)
 		setRetryAfter(w, status, 0)
+	}
+	if hidden {
+		auditHiddenWrites(r.Context(), ops, status)
 	}
 	a.setBatchIdempotencyHeaders(w, headerID, ops, results)
 	response := encodeResults(a.limits, ops, results, wantsQuotedInts(r))

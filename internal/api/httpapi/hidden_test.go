@@ -1,8 +1,10 @@
 package httpapi
 
 import (
+	"regexp"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/quipudb/quipu/internal/auth/authtest"
 	"github.com/quipudb/quipu/internal/naming"
@@ -43,23 +45,82 @@ func TestHiddenNames(t *testing.T) {
 	})
 }
 
-// TestHiddenNamesAccess checks that hidden names need the same permissions as other names, and that a token for
-// specific tenants can list a tenant that has only hidden names.
-func TestHiddenNamesAccess(t *testing.T) {
+// TestTenantWithOnlyHiddenNames checks that a token for specific tenants can list such a tenant.
+func TestTenantWithOnlyHiddenNames(t *testing.T) {
 	s := newSecuredServer(t, authtest.New(t), nil)
-	const write = `[{"op":"add","tenant":"other","name":"\u0001c"}]`
-	for _, step := range []struct {
-		caller string
-		exchange
-	}{
-		{"read-other", exchange{"GET", "/v1/tenants", "", 200, `"tenants":[]`}},
-		{"read-other", exchange{"POST", "/v1/batch?hidden=true", write, 403, ""}},
-		{"write-t", exchange{"POST", "/v1/batch?hidden=true", write, 403, ""}},
-		{"write-other", exchange{"POST", "/v1/batch?hidden=true", write, 200, `"value":1,`}},
-		{"read-other", exchange{"GET", "/v1/tenants", "", 200, `"tenants":["other"]`}},
-	} {
-		if status, got, _ := s.do(step.caller, step.method, step.path, step.body); status != step.status || !strings.Contains(got, step.want) {
-			t.Errorf("%+v: got %d %s", step, status, got)
+	for _, want := range []string{`"tenants":[]`, `"tenants":["other"]`} {
+		if _, got, _ := s.do("read-other", "GET", "/v1/tenants", ""); !strings.Contains(got, want) {
+			t.Errorf("got %s, want %s", got, want)
+		}
+		s.do("admin-other", "POST", "/v1/batch?hidden=true", `[{"op":"add","tenant":"other","name":"\u0001c"}]`)
+	}
+}
+
+// TestHiddenWritesAudit checks that each token has its own limit on audit records.
+func TestHiddenWritesAudit(t *testing.T) {
+	s := newSecuredServer(t, authtest.New(t), nil)
+	expect := func(caller string, batches, records int, want string) {
+		t.Helper()
+		const add = `{"op":"add","tenant":"t","name":"\u0001c"}`
+		for range batches {
+			s.do(caller, "POST", "/v1/batch?hidden=true", "["+add+","+add+"]")
+		}
+		if log := s.TakeLog(); strings.Count(log, want+"\n") != records {
+			t.Errorf("%s: got the log %q, want %d records with %q", caller, log, records, want)
+		}
+	}
+	expect("admin-t", 25, 20, "result=200 suppressed=0")
+	expect("admin-all", 1, 1, "result=200 suppressed=0")
+	s.Advance(time.Hour)
+	expect("admin-t", 1, 1, "result=200 suppressed=5")
+}
+
+// TestRoutesDoNotReachHiddenNames puts existing hidden names into the example request of each route,
+// in place of each name, item or subject in turn. No response may show them, and they must not change.
+func TestRoutesDoNotReachHiddenNames(t *testing.T) {
+	const secret = "7654321098" // the value or member of each name
+	s := newSecuredServer(t, authtest.New(t), nil)
+	batch := func(ops string) string {
+		ops = strings.NewReplacer("@", `"tenant":"t","name":"\u0001known`, "$", secret).Replace(ops)
+		status, body, _ := s.do("admin-t", "POST", "/v1/batch?hidden=true&atomic=true", ops)
+		if status != 200 {
+			t.Fatalf("%s: got %d %s", ops, status, body)
+		}
+		return body
+	}
+	batch(`[{"op":"set",@C","value":$},{"op":"addItem",@S","item":"$"},{"op":"setField",@H","field":"f","value":$}]`)
+	const read = `[{"op":"get",@C"},{"op":"count",@S"},{"op":"getField",@H","field":"f"}]`
+	before := batch(read)
+
+	bodyName := regexp.MustCompile(`("name"):"\w+"`)
+	for _, route := range s.routeTable() {
+		example, ok := examples[route.id]
+		if !ok || !strings.HasPrefix(example.path, "/v1/tenants/t/") && route.request == nil {
+			continue
+		}
+		expect := func(path, body string, mustFail bool) {
+			status, got, _ := s.do("admin-t", route.method, path, body)
+			shown := status == 200 && (mustFail || strings.Contains(got, "u0001known"))
+			if shown || strings.Contains(got, secret) || batch(read) != before {
+				t.Fatalf("%s %s %s reached a hidden name: %d %s", route.method, path, body, status, got)
+			}
+		}
+		path, query, _ := strings.Cut(example.path, "?")
+		for _, extra := range []string{"", "&prefix=%01", "&cursor=AQ", "&hidden=true"} {
+			expect(path+"?"+query+extra, example.body, false)
+		}
+		for _, name := range []string{"knownC", "knownS", "knownH"} {
+			expect(path+"?name=%01"+name, example.body, false)
+			expect(example.path, bodyName.ReplaceAllString(example.body, `$1:"\u0001`+name+`"`), false)
+			for i, part := range strings.Split(route.path, "/") {
+				if strings.HasPrefix(part, "{") {
+					segments := strings.Split(path, "/")
+					segments[i] = "%01" + name
+					target := strings.Join(segments, "/") + "?" + query
+					expect(target, example.body, true)
+					expect(target+"&hidden=true", example.body, true)
+				}
+			}
 		}
 	}
 }

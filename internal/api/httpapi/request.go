@@ -381,9 +381,6 @@ func nilIfZero(o *store.Options) *store.Options {
 	return o
 }
 
-// wantsHidden reports whether the request has ?hidden=true. Only routes that list hiddenParam may call it.
-func wantsHidden(r *http.Request) bool { return r.URL.Query().Get(hiddenParam.name) == "true" }
-
 func wantsQuotedInts(r *http.Request) bool {
 	return r.URL.RawQuery != "" && r.URL.Query().Get(int64Param.name) == "string"
 }

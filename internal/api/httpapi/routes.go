@@ -54,7 +54,7 @@ var consistencyParam = queryParameter{
 var hiddenParam = queryParameter{
 	name: "hidden", schema: &huma.Schema{Type: huma.TypeBoolean},
 	description: "For Quipu's own tools: accept hidden names, which start with U+0001 and hold usage history, quotas and " +
-		"deduplication records.",
+		"deduplication records. Requires the admin permission for every tenant in the batch.",
 }
 
 // int64Param is valid on every /v1 route, so routes do not list it.

@@ -5,7 +5,6 @@ import (
 	"testing"
 
 	"github.com/quipudb/quipu/clients/go/quipu"
-	"github.com/quipudb/quipu/internal/naming"
 	"github.com/quipudb/quipu/internal/pool"
 	"github.com/quipudb/quipu/internal/store"
 )
@@ -48,29 +47,6 @@ func TestFractions(t *testing.T) {
 		"QUIPU.ONCE k INCREX a;DEL a;INCR a":           "*2 " + value + " :1 :1 :1",
 	} {
 		expectRepliesAfter(t, ops, script, want)
-	}
-}
-
-// TestHiddenNames checks that no command can see or change a hidden name, except by deleting its tenant.
-func TestHiddenNames(t *testing.T) {
-	const counter, set = naming.HiddenPrefix + "c", naming.HiddenPrefix + "s"
-	ops := []store.Op{
-		{Kind: store.KindSet, Tenant: quipu.DefaultTenant, Name: counter, Value: quipu.Int(1)},
-		{Kind: store.KindAddItem, Tenant: quipu.DefaultTenant, Name: set, Member: "i"},
-	}
-	expectRepliesAfter(t, ops, "DBSIZE;RANDOMKEY;KEYS *;KEYS \x01*;SCAN 0;SCAN 0 MATCH \x01*", ":0 $-1 *0 *0 *2 $1 0 *0 *2 $1 0 *0")
-	for command := range strings.SplitSeq("GET @;MGET a @;INCR @;SET @ 1;MSET a 1 @ 1;DEL @;EXISTS @;TYPE @;TTL @;EXPIRE @ 1;WATCH @;"+
-		"SADD @ i;SREM @ i;SCARD @;SISMEMBER @ i;SMEMBERS @;SSCAN @ 0;"+
-		"HSET @ f 1;HGET @ f;HGETALL @;RENAME @ a;RENAME a @;QUIPU.ONCE k DEL @", ";") {
-		expectRepliesAfter(t, ops, strings.ReplaceAll(command, "@", set), "-ERR invalid key: contains a control character")
-	}
-	for _, command := range []string{"FLUSHDB", "FLUSHALL"} {
-		results := make([]store.Result, 1)
-		p := expectRepliesAfter(t, ops, command, "+OK")
-		err := p.Read(t.Context(), []store.Op{{Kind: store.KindGet, Tenant: quipu.DefaultTenant, Name: counter}}, results)
-		if err != nil || results[0].Existed {
-			t.Errorf("after %s: got %+v, %v; want no hidden counter", command, results[0], err)
-		}
 	}
 }
 

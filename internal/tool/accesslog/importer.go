@@ -54,6 +54,16 @@ type Summary struct {
 	Shorter bool `json:"shorter"`
 }
 
+// CheckAccess returns an error if the server denies c the access that an import needs. It ignores
+// other failures, because an import waits them out.
+func CheckAccess(ctx context.Context, c *client.Client) error {
+	_, err := admin.WithHidden(c).Do(ctx, getZone)
+	if errors.Is(err, quipu.ErrForbidden) || errors.Is(err, quipu.ErrUnauthenticated) {
+		return fmt.Errorf("cannot import into the tenant %q: %w", c.Tenant(), err)
+	}
+	return nil
+}
+
 // ImportFile imports the log at path up to its current end. The log may be compressed, or a named pipe.
 // Any number of imports, in any processes, may read the same log concurrently. The summary is valid
 // even after an error.
@@ -290,13 +300,15 @@ type calendar struct {
 	check client.Op
 }
 
+var getZone = client.Op{Kind: client.KindGetField, Name: metering.CalendarHash, Member: metering.ZoneField}
+
 // fixCalendar returns the calendar of c's tenant, after fixing its time zone. c is nil in a dry run.
 func fixCalendar(ctx context.Context, c *client.Client) (*calendar, error) {
 	if c == nil {
 		return &calendar{Calendar: metering.Calendar{Tenant: quipu.DefaultTenant, Location: time.UTC}}, nil
 	}
 	// The revision is read first, so that the check also covers the read of the calendar.
-	check := client.Op{Kind: client.KindGetField, Name: metering.CalendarHash, Member: metering.ZoneField}
+	check := getZone
 	hash, err := admin.WithHidden(c).Do(ctx, check)
 	var stored quipu.Calendar
 	if err == nil {

@@ -12,7 +12,7 @@ import (
 )
 
 // WithHidden returns a client that can use hidden names, which hold usage history, quotas and deduplication records.
-// Only its methods Do, Batch and Atomic may be used.
+// Only its methods Do, Batch and Atomic may be used. They need the admin permission for the tenant.
 func WithHidden(c *client.Client) *client.Client {
 	return c.WithTransport(c.Transport().WithQuery(url.Values{"hidden": {"true"}}))
 }
