@@ -6,8 +6,6 @@ import (
 	"math/rand/v2"
 	"time"
 
-	"github.com/cespare/xxhash/v2"
-
 	h "github.com/quipudb/quipu/bench/internal/harness"
 )
 
@@ -82,9 +80,6 @@ func measureTenants(c *h.Cluster, count, batch int, d time.Duration) h.Metrics {
 	m := c.Measure(lasting(d, load))
 	return h.Metrics{"ops/s": m["ops/s"], "cpu-us/op": m["cpu-us/op"]} // the latencies include the wait for a turn
 }
-
-// shardOf repeats the store's assignment of tenants to shards, which is part of the database format.
-func shardOf(tenant string) int { return int(xxhash.Sum64String(tenant) % defaultShards) }
 
 // stableOwners waits until every shard has an owner and the shards have stopped moving. It returns the owners' names.
 func stableOwners(c *h.Cluster) (owners map[int]string) {

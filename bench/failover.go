@@ -7,6 +7,7 @@ import (
 	"time"
 
 	h "github.com/quipudb/quipu/bench/internal/harness"
+	"github.com/quipudb/quipu/internal/store"
 )
 
 // The timeline of a failover, in samples of the throughput.
@@ -36,7 +37,7 @@ func failover(b *h.Build) {
 	}
 	b.Case("fault=kill/node=owner", func() h.Metrics {
 		c := startOnCassandra(b, 3)
-		owner := c.Node(stableOwners(c)[shardOf("default")])
+		owner := c.Node(stableOwners(c)[store.ShardOf("default", defaultShards)])
 		return measureFailover(c, syscall.SIGKILL, func() *h.Node { return owner })
 	})
 }

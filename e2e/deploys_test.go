@@ -6,9 +6,6 @@ import (
 	"fmt"
 	"maps"
 	"net/http"
-	"os"
-	"os/exec"
-	"path/filepath"
 	"strings"
 	"testing"
 	"time"
@@ -81,14 +78,9 @@ func TestYearOfDeploys(t *testing.T) {
 // runSeriesRecovery runs the commands of the recovery guide for too many series.
 func runSeriesRecovery(s *server) {
 	blocks := guideBlocks(s.t, "docs/guides/recovery.md", "A tenant has too many series")
-	cmd := exec.Command("bash", "-ec", strings.ReplaceAll(strings.Join(blocks, ""), "website", "service-0"))
-	cmd.Dir = s.t.TempDir()
-	cmd.Env = append(os.Environ(), "QUIPU_SERVER="+s.httpAddr, "PATH="+filepath.Dir(binary)+":"+os.Getenv("PATH"))
-	cmd.Env = append(cmd.Env, longTimeouts...)
-	out, err := cmd.CombinedOutput()
-	if first, _, _ := strings.Cut(string(out), "\n"); err != nil || !strings.Contains(first, "service-0") {
-		s.t.Fatalf("the recovery steps: %v\n%.2000s", err, out)
-	}
+	script := strings.ReplaceAll(strings.Join(blocks, ""), "website", "service-0")
+	largest, _, _ := strings.Cut(runGuideScript(s.t, script, "QUIPU_SERVER="+s.httpAddr), "\n")
+	checkContains(s.t, largest, `job="service-0"`)
 }
 
 const deployedMetric = "http_server_duration_milliseconds_count"
