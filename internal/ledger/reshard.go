@@ -51,9 +51,6 @@ type reshardTarget struct {
 	requestIDs int64
 }
 
-// ErrBadExport means that a source has a key that Export cannot have written.
-var ErrBadExport = errors.New("malformed export")
-
 // ErrClockAhead means that the log time of a source is in the future. A target takes the latest time
 // of its sources, which would expire the names and request IDs of all its tenants early.
 var ErrClockAhead = errors.New("log time is ahead of this machine's clock")
@@ -85,7 +82,7 @@ func (r *Resharder) Add(ctx context.Context, source int, dir string, fs vfs.FS) 
 		if lead := time.UnixMilli(m.time).Sub(r.cfg.Now()); lead > maxClockLead && !r.cfg.ResetClock {
 			return fmt.Errorf("%w by %v", ErrClockAhead, lead.Round(time.Second))
 		}
-		report, err := verify(ctx, disk, m)
+		report, err := verifyValues(ctx, disk, m) // the copy reads every block, with its checksum
 		if err != nil {
 			return err
 		}
@@ -177,7 +174,7 @@ func (r *Resharder) Check(ctx context.Context, target int, dir string, fs vfs.FS
 	want := &r.targets[target]
 	slices.SortFunc(want.tenants, func(a, b TenantReport) int { return strings.Compare(a.Name, b.Name) })
 	return view(ctx, dir, fs, func(disk *pebblekv.Storage, m *meta) error {
-		got, err := verify(ctx, disk, m)
+		got, err := verifyValues(ctx, disk, m)
 		switch {
 		case err != nil:
 			return err
@@ -219,7 +216,7 @@ func (c *sourceCopier) copyTenant(key, value []byte) error {
 		return c.addToHeirs(key, appendTenantValue(nil, &t))
 	}
 	if store.ShardOf(name, c.cfg.Sources) != c.source {
-		return fmt.Errorf("%w: tenant %q belongs to another shard", ErrBadExport, name)
+		return fmt.Errorf("%w: tenant %q belongs to another shard", ErrInconsistent, name)
 	}
 
 	target := store.ShardOf(name, c.cfg.Targets)
@@ -261,7 +258,7 @@ func (c *sourceCopier) copyPair(key, value []byte) error {
 }
 
 func unknownKey(key []byte) error {
-	return fmt.Errorf("%w: the key %.64q belongs to no tenant", ErrBadExport, key)
+	return fmt.Errorf("%w: the key %.64q belongs to no tenant", ErrInconsistent, key)
 }
 
 // copyToKeyspace copies a pair whose key has a keyspace at the given offset.

@@ -55,8 +55,8 @@ func TestReshardRejectsUnknownKeys(t *testing.T) {
 		appendNameKey(nil, 7, "n"), appendItemKey(nil, 7, 1, "i"), appendExpiryKey(nil, 1, 7, "n"),
 		appendOpaqueKey(nil, 2, 7, 0, "id", "n"),
 	} {
-		if err := c.copyPair(key, nil); !errors.Is(err, ErrBadExport) {
-			t.Errorf("%q: got %v, want %v", key, err, ErrBadExport)
+		if err := c.copyPair(key, nil); !errors.Is(err, ErrInconsistent) {
+			t.Errorf("%q: got %v, want %v", key, err, ErrInconsistent)
 		}
 	}
 }

@@ -45,20 +45,23 @@ type TenantReport struct {
 func Verify(dir string, fs vfs.FS) (r Report, err error) {
 	ctx := context.Background()
 	err = view(ctx, dir, fs, func(disk *pebblekv.Storage, m *meta) error {
-		r, err = verify(ctx, disk, m)
-		return err
+		return disk.Verify(func() error {
+			r, err = verifyValues(ctx, disk, m)
+			return err
+		})
 	})
 	return r, err
 }
 
-func verify(ctx context.Context, disk *pebblekv.Storage, m *meta) (Report, error) {
+// ErrInconsistent means that the keys and values of a ledger contradict each other.
+var ErrInconsistent = errors.New("inconsistent data")
+
+// verifyValues is Verify without Pebble's checks of its own files, which take most of the time.
+func verifyValues(ctx context.Context, disk *pebblekv.Storage, m *meta) (Report, error) {
 	v := verifier{disk: disk, meta: m, report: Report{Index: m.index, LogTime: m.time, LastNumber: m.opNumber}}
-	err := disk.Verify(func() error {
-		err := v.run(ctx)
-		return errors.Join(append(v.errs, err)...)
-	})
-	if ctx.Err() != nil {
-		return Report{}, ctx.Err() // disk.Verify takes it for corruption
+	err := v.run(ctx)
+	if len(v.errs) > 0 {
+		err = fmt.Errorf("%w: %w", ErrInconsistent, errors.Join(append(v.errs, err)...))
 	}
 	return v.report, err
 }

@@ -141,7 +141,8 @@ func (c *converter) add(ctx context.Context, shard int, tables Tables) error {
 		return err
 	}
 	err := c.resharder.Add(ctx, shard, c.shardDir, c.fs)
-	if corrupt, _ := pebblekv.ClassifyCorruption(err); corrupt || errors.Is(err, ledger.ErrBadExport) {
+	corrupt, _ := pebblekv.ClassifyCorruption(err)
+	if corrupt || errors.Is(err, ledger.ErrInconsistent) || errors.Is(err, ledger.ErrMalformed) {
 		return fmt.Errorf("%w: %w", ErrInvalid, err)
 	}
 	return err
