@@ -170,7 +170,7 @@ long-systems:
 long-race:
 	CGO_ENABLED=1 go test -race -short -count=1 -timeout 1h $(CLIENT)/... $$(go list ./internal/... | grep -v /testutil/sim)
 
-long-mutants-raft: MUTATED := ./internal/testutil/sim ./internal/ledger ./internal/raftstore/... ./internal/metering/usage
+long-mutants-raft: MUTATED := ./internal/testutil/sim ./internal/ledger/... ./internal/raftstore/... ./internal/metering/usage
 long-mutants-table: MUTATED := ./internal/tablestore/...
 long-mutants-raft long-mutants-table:
 	go test -tags $(TAGS),long -v -count=1 -timeout 90m -run '^TestMutants$$' $(MUTATED)

@@ -262,3 +262,31 @@ func TestLongDowntime(t *testing.T) {
 	s.restartWithClock(80*day, "--max-downtime", "1000h")
 	s.mustBeReady()
 }
+
+// TestMoveWithWrongLogTime checks that neither direction of a wrong log time goes unnoticed.
+func TestMoveWithWrongLogTime(t *testing.T) {
+	t.Parallel()
+	s := newServer(t)
+	setClock := s.adjustableClock()
+	setClock(-2 * day)
+	s.start()
+	checkContains(t, s.mustRun("backup", filepath.Join(t.TempDir(), "behind.tar")), "warning: log time is")
+
+	setClock(2 * day)
+	s.mustRun("clock", "reset", "--yes")
+	s.addEventually("hits", "ahead")
+	backup := filepath.Join(t.TempDir(), "ahead.tar")
+	s.mustRun("backup", backup)
+	db := tableStores["bigtable"](t)
+	db.init(t, "--shards", "2")
+	if out, err := db.restore(backup); err == nil || !strings.Contains(out, "add --reset-clock") {
+		t.Fatalf("got %v:\n%s", err, out)
+	}
+	if out, err := db.restore(backup, "--reset-clock"); err != nil {
+		t.Fatalf("got %v:\n%s", err, out)
+	}
+	moved := db.startCluster(t, 1, 2).nodes[0]
+	moved.addEventually("hits", "ahead")
+	moved.addEventually("hits", newUUID())
+	moved.expectValue("hits", 2)
+}

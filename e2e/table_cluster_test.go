@@ -109,12 +109,18 @@ func (db database) startCluster(t *testing.T, nodes, shards int, flags ...string
 func (db database) startRestored(t *testing.T, backup string, shards int) *server {
 	t.Helper()
 	db.init(t, "--shards", fmt.Sprint(shards))
-	restore := exec.Command(binary, append([]string{"restore", backup}, db.args...)...)
-	restore.Env = append(os.Environ(), db.env...)
-	if out, err := restore.CombinedOutput(); err != nil {
+	if out, err := db.restore(backup); err != nil {
 		t.Fatalf("restore: %v\n%s", err, out)
 	}
 	return db.startCluster(t, 1, shards).nodes[0]
+}
+
+// restore runs quipu restore and returns its output.
+func (db database) restore(args ...string) (string, error) {
+	cmd := exec.Command(binary, slices.Concat([]string{"restore"}, args, db.args)...)
+	cmd.Env = append(os.Environ(), db.env...)
+	out, err := cmd.CombinedOutput()
+	return string(out), err
 }
 
 // tableCluster is a cluster on a table store.

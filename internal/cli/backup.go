@@ -248,6 +248,7 @@ func (c *backupCmd) download(ctx context.Context, cl *client.Client, to io.Write
 	out.timer = time.AfterFunc(out.timeout, func() { cancel(errStalled) })
 	defer out.timer.Stop()
 
+	start := time.Now()
 	body, err := c.request(ctx, cl)
 	if err != nil {
 		return backupfile.Info{}, 0, err
@@ -261,6 +262,11 @@ func (c *backupCmd) download(ctx context.Context, cl *client.Client, to io.Write
 	if err != nil && out.err == nil {
 		const format = "backup failed after %d bytes: %w; if the node ended it, its log has the reason"
 		return info, out.bytes, sourceError{fmt.Errorf(format, out.bytes, causeOr(ctx, err))}
+	}
+	// Later, this lag cannot be told from the age of the backup.
+	if lag := start.Sub(info.LogTime); err == nil && info.ID != "" && lag > time.Minute {
+		fmt.Fprintf(os.Stderr, "warning: log time is %v behind this machine's clock, so a restored cluster "+
+			"would expire names and request IDs early; see quipu clock status\n", lag.Round(time.Second))
 	}
 	return info, out.bytes, out.err
 }

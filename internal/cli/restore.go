@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"os/signal"
+	"syscall"
 
 	"github.com/quipudb/quipu/internal/ledger"
 	"github.com/quipudb/quipu/internal/ledger/backupfile"
@@ -31,6 +33,11 @@ func (c *restoreCmd) Run(ctx context.Context) (err error) {
 			return usageErrorf("--data (QUIPU_DATA) is missing; name an empty directory, or select a table store with --store")
 		}
 		restore = c.restoreDir
+	}
+	if !signal.Ignored(syscall.SIGHUP) { // remove the temporary files if the terminal closes, except under nohup
+		var stop context.CancelFunc
+		ctx, stop = signal.NotifyContext(ctx, syscall.SIGHUP)
+		defer stop()
 	}
 	in := io.NopCloser(os.Stdin)
 	if c.File != "-" {

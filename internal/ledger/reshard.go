@@ -45,7 +45,9 @@ type ReshardConfig struct {
 
 // reshardTarget is a ledger that is being built.
 type reshardTarget struct {
-	meta meta
+	meta     meta
+	sources  int                       // the number of sources that meta covers
+	dropAlls map[string]dropAllReceipt // by key
 	// What the sources have reported for the target's tenants.
 	tenants    []TenantReport
 	requestIDs int64
@@ -64,10 +66,20 @@ const (
 	dropAllTenantID = 1 // in all targets; also its keyspace
 )
 
+type dropAllReceipt struct {
+	store.Receipt
+	appliedBy int // a number of sources
+}
+
+// partialDropAll replaces the fingerprint of a dropAll that only some of a target's sources have
+// applied. A retry must neither report success nor drop their tenants again, so it gets CodeIDReused.
+const partialDropAll = 0
+
 // NewResharder returns a Resharder without any data.
 func NewResharder(cfg ReshardConfig) *Resharder {
 	r := &Resharder{cfg: cfg, targets: make([]reshardTarget, cfg.Targets)}
 	for i := range r.targets {
+		r.targets[i].dropAlls = make(map[string]dropAllReceipt)
 		r.targets[i].meta = meta{
 			watermark: math.MinInt64, idGeneration: firstIDGeneration,
 			lastTenantID: dropAllTenantID, lastKeyspace: dropAllTenantID,
@@ -96,6 +108,7 @@ func (r *Resharder) Add(ctx context.Context, source int, dir string, fs vfs.FS) 
 		}
 		for _, target := range c.heirs {
 			r.targets[target].meta.merge(m)
+			r.targets[target].sources++
 		}
 		if err := disk.Scan(kv.Family(kv.PrefixTenant), c.copyTenant); err != nil {
 			return err
@@ -148,6 +161,9 @@ func (m *meta) resetClock(now int64) {
 // Finish completes the targets.
 func (r *Resharder) Finish() error {
 	for i := range r.targets {
+		if err := r.addDropAlls(i); err != nil {
+			return err
+		}
 		m := &r.targets[i].meta
 		if r.cfg.ResetClock {
 			m.resetClock(r.cfg.Now().UnixMilli())
@@ -157,6 +173,22 @@ func (r *Resharder) Finish() error {
 		}
 	}
 	return nil
+}
+
+// addDropAlls adds dropAllTenant to a target.
+func (r *Resharder) addDropAlls(target int) error {
+	t := &r.targets[target]
+	for key, receipt := range t.dropAlls {
+		if receipt.appliedBy < t.sources {
+			receipt.Fingerprint = partialDropAll
+		}
+		if err := r.cfg.Sorter.Add(target, []byte(key), appendIDValue(nil, &receipt.Receipt, 0)); err != nil {
+			return err
+		}
+		t.requestIDs++
+	}
+	state := tenantState{id: dropAllTenantID, keyspace: dropAllTenantID}
+	return r.cfg.Sorter.Add(target, appendTenantKey(nil, dropAllTenant), appendTenantValue(nil, &state))
 }
 
 // Export is like the function Export for a target.
@@ -180,7 +212,7 @@ func (r *Resharder) Check(ctx context.Context, target int, dir string, fs vfs.FS
 			return err
 		case !slices.Equal(got.Tenants, want.tenants):
 			return errors.New("the totals of its tenants differ from those in the backup")
-		case got.RequestIDs < want.requestIDs: // which omits those of dropAllTenant
+		case got.RequestIDs != want.requestIDs:
 			return fmt.Errorf("it has %d of its %d request IDs", got.RequestIDs, want.requestIDs)
 		}
 		return nil
@@ -212,8 +244,7 @@ func (c *sourceCopier) copyTenant(key, value []byte) error {
 	}
 	if name == dropAllTenant {
 		c.byID[t.id] = placement{id: dropAllTenantID}
-		t = tenantState{id: dropAllTenantID, keyspace: dropAllTenantID}
-		return c.addToHeirs(key, appendTenantValue(nil, &t))
+		return nil
 	}
 	if store.ShardOf(name, c.cfg.Sources) != c.source {
 		return fmt.Errorf("%w: tenant %q belongs to another shard", ErrInconsistent, name)
@@ -287,20 +318,30 @@ func (c *sourceCopier) copyID(key, value []byte) error {
 		c.key = appendUUIDKey(c.key[:0], generation, to.id, id.Ordinal, id.Key, name)
 	} else {
 		age := c.meta.idGeneration - binary.BigEndian.Uint64(key[1:]) // 0 or 1
+		if to.id == dropAllTenantID {
+			age = 0 // so that all sources give it the same key
+		}
 		c.key = appendOpaqueKey(c.key[:0], firstIDGeneration-age, to.id, id.Ordinal, id.Key, name)
 	}
 	if to.id == dropAllTenantID {
-		return c.addToHeirs(c.key, value)
+		return c.collectDropAll(string(c.key), value)
 	}
 	c.targets[to.target].requestIDs++
 	return c.cfg.Sorter.Add(to.target, c.key, value)
 }
 
-func (c *sourceCopier) addToHeirs(key, value []byte) error {
+// collectDropAll passes a request ID of dropAllTenant to the heirs; see addDropAlls.
+func (c *sourceCopier) collectDropAll(key string, value []byte) error {
+	receipt, err := decodeIDValue(value, 0)
+	if err != nil {
+		return err
+	}
 	for _, target := range c.heirs {
-		if err := c.cfg.Sorter.Add(target, key, value); err != nil {
-			return err
+		appliedBy := c.targets[target].dropAlls[key].appliedBy
+		if receipt.Fingerprint != partialDropAll {
+			appliedBy++
 		}
+		c.targets[target].dropAlls[key] = dropAllReceipt{receipt, appliedBy}
 	}
 	return nil
 }

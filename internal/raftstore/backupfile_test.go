@@ -116,7 +116,8 @@ func TestSparseBackup(t *testing.T) {
 	archive := bytes.ReplaceAll(b.Bytes(), []byte("XXX."), []byte("GNU."))
 
 	fs := vfs.NewMem()
-	if _, err := readBackup(t.Context(), bytes.NewReader(archive), fs, "", backupfile.RestoreOptions{}); !errors.Is(err, backupfile.ErrInvalid) {
+	var opts backupfile.RestoreOptions
+	if _, err := readBackup(t.Context(), bytes.NewReader(archive), fs, "", opts); !errors.Is(err, backupfile.ErrInvalid) {
 		t.Errorf("got %v, want %v", err, backupfile.ErrInvalid)
 	}
 	if names, _ := fs.List(""); len(names) > 0 {

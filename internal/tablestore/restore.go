@@ -69,13 +69,13 @@ func excludeRestores(ctx context.Context, heads table.Heads) error {
 func Restore(
 	ctx context.Context, db table.Table, from io.Reader, opts backupfile.RestoreOptions, logger *slog.Logger,
 ) (backupfile.Info, error) {
+	r := restorer{db: db, logger: logger}
+	if err := r.begin(ctx); err != nil {
+		return backupfile.Info{}, err
+	}
 	backup, err := backupfile.NewReader(ctx, from)
 	if err != nil {
 		return backupfile.Info{}, err
-	}
-	r := restorer{db: db, logger: logger}
-	if err := r.begin(ctx); err != nil {
-		return backup.Info, err
 	}
 	err = backup.Restore(ctx, db.Layout().Shards, opts, func(shard int, tables backupfile.Tables) error {
 		if err := r.restoreShard(ctx, shard, tables); err != nil {
@@ -104,7 +104,7 @@ type restorer struct {
 	lock   *ring.Ring // of lockShard
 }
 
-// begin takes the lock, so that no node starts on the empty store while the backup is converted. If
+// begin takes the lock, so that no node starts on the empty store if the restore fails early. If
 // the store is not empty, it writes nothing.
 func (r *restorer) begin(ctx context.Context) error {
 	for shard := range r.db.Layout().Shards {

@@ -9,6 +9,7 @@ import (
 	"github.com/quipudb/quipu/internal/ledger"
 	"github.com/quipudb/quipu/internal/ledger/model"
 	"github.com/quipudb/quipu/internal/store"
+	"github.com/quipudb/quipu/internal/testutil/mutant"
 	"github.com/quipudb/quipu/internal/testutil/storetest"
 )
 
@@ -202,3 +203,5 @@ func (h *moveHarness) compareList(req store.ListRequest) []store.ListEntry {
 	}
 	return got.Entries
 }
+
+func TestMutantsApply(t *testing.T) { mutant.CheckApply(t) }

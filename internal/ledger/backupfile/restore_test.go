@@ -109,6 +109,20 @@ func TestDropAllIsNotRepeated(t *testing.T) {
 	}
 }
 
+// TestPartialDropAll merges a shard that has applied a dropAll with one that has not.
+func TestPartialDropAll(t *testing.T) {
+	dropAll := store.Op{Kind: store.KindDropAll, Options: &store.Options{ID: store.RequestID{Key: "k"}}}
+	s := newFilledStore(t)
+	both := s.shards
+	s.shards = both[:1]
+	s.do(dropAll)
+	s.shards = both
+	for _, layout := range []int{3, embedded} {
+		s.move(layout, RestoreOptions{})
+		s.expect(dropAll, quipu.CodeIDReused, 0)
+	}
+}
+
 // newFilledStore returns a store of two shards, in which both tenants have the count 100.
 func newFilledStore(t *testing.T) *testStore {
 	s := newTestStore(t, 2)

@@ -1,7 +1,6 @@
 package pebblekv
 
 import (
-	"bytes"
 	"context"
 	"encoding/binary"
 	"errors"
@@ -43,7 +42,7 @@ func NewSorter(fs vfs.FS, dir string, runBytes int) *Sorter {
 	return &Sorter{opts: Options{FS: fs, Dir: dir}, runBytes: runBytes}
 }
 
-// Add adds a copy of a pair to a shard. If a key is added several times, one of its values is kept.
+// Add adds a copy of a pair to a shard. A shard must get each key only once.
 func (s *Sorter) Add(shard int, key, value []byte) error {
 	s.key = appendShardKey(s.key[:0], shard, key)
 	s.buffer.Add(s.key, value)
@@ -64,17 +63,11 @@ func (s *Sorter) writeRun() error {
 	if err != nil {
 		return err
 	}
-	var previous []byte
 	for _, ref := range s.buffer.Sorted() {
-		key, value := s.buffer.At(ref.Pos)
-		if bytes.Equal(key, previous) {
-			continue
-		}
-		if err := w.Set(key, value); err != nil {
+		if err := w.Set(s.buffer.At(ref.Pos)); err != nil {
 			w.Close()
 			return err
 		}
-		previous = key
 	}
 	s.runs = append(s.runs, path)
 	s.buffer, s.buffered = kv.Buffer{}, 0
