@@ -3,7 +3,6 @@
 package kubernetes
 
 import (
-	"fmt"
 	"strings"
 	"testing"
 )
@@ -142,8 +141,7 @@ func TestEmbeddedStore(t *testing.T) {
 func TestCassandra(t *testing.T) {
 	o := newOperator(t)
 	guide := o.section("Use Cassandra or Bigtable")
-	values := strings.NewReplacer("cassandra.example", fmt.Sprintf("%q", o.startCassandra()), `"3"`, `"1"`).Replace(guide[0])
-	o.writeFile("cassandra.yaml", values)
+	o.writeFile("cassandra.yaml", o.startCassandra(guide[0]))
 	o.createSecrets()
 	o.install("--values cassandra.yaml --set antiAffinity=preferred")
 	o.run(guide[1])
@@ -162,5 +160,40 @@ func TestCassandra(t *testing.T) {
 	})
 	l.during("select the old keyspace", func() {
 		o.checkOtherDataRefused("cassandra.keyspace=quipu", "quipu-1")
+	})
+}
+
+// TestMove follows the migration guide from the embedded store to a second release on Cassandra.
+func TestMove(t *testing.T) {
+	o := newOperator(t)
+	guide := o.blocks("migration.md", "On Kubernetes")
+	o.writeFile("target.yaml", o.startCassandra(guide[0]))
+	o.functions += guide[1]
+	rehearse, stopWrites, copyData := guide[2], guide[3], guide[4]
+	redirect, uninstall := guide[5], guide[6]
+	o.createSecrets()
+	o.install("--set antiAffinity=preferred,resources.requests.memory=256Mi")
+	o.setClusterID()
+	backups := o.section("Schedule backups")
+	o.run(backups[0])
+	l := o.newLoad()
+
+	l.during("rehearse", func() { o.run(rehearse, "helm uninstall quipu-rehearsal") })
+	l.during("skip steps", func() {
+		o.checkRefused(copyData, "does not report read-only")
+		o.checkRefused(redirect, "not found")
+		o.checkRefused(uninstall, "")
+	})
+	l.during("cut over", func() {
+		o.run(stopWrites)
+		o.run(copyData)
+		o.run(redirect, uninstall, "kubectl wait pod quipu-{0,1,2} --for delete --timeout 2m")
+	})
+	l.checkResend()
+
+	rename := strings.NewReplacer(" quipu ", " quipu-new ", "cronjob/quipu", "cronjob/quipu-new")
+	o.functions = rename.Replace(o.functions)
+	l.during("back up the new release", func() {
+		o.run("change --set backup.claimName=quipu-backups", rename.Replace(backups[1]))
 	})
 }

@@ -54,7 +54,7 @@ func newOperator(t *testing.T) *operator {
 				"kubectl logs --prefix --tail 30 --ignore-errors --selector app.kubernetes.io/name=quipu")
 			t.Log(out)
 		}
-		o.run("helm uninstall quipu --ignore-not-found",
+		o.run("helm list --short | xargs -r helm uninstall",
 			"kubectl delete statefulset,deployment,cronjob,service,pdb --selector app.kubernetes.io/name=quipu", // of a rendered chart
 			"kubectl delete job,pod,pvc,secret,configmap --all")
 	})
@@ -183,13 +183,15 @@ func (o *operator) createSecrets() {
 	o.run(strings.Replace(certificate, "NAME=localhost", "NAME="+serviceHost, 1), o.section("Install")[1])
 }
 
-// startCassandra runs an empty Cassandra server until the test ends, and returns the address at which pods reach it.
-func (o *operator) startCassandra() string {
+// startCassandra runs an empty Cassandra server until the test ends. It returns a guide's values,
+// adapted to that server.
+func (o *operator) startCassandra(values string) string {
 	o.t.Helper()
 	script := fmt.Sprintf("NETWORK=%s %s", strings.TrimSuffix(machineAddr, ".1"), repo.Path(o.t, "scripts/cassandra.sh"))
 	o.t.Cleanup(func() { o.run(script + " stop $PWD/cassandra") })
 	o.run(script + " start $PWD/cassandra")
-	return o.run("cat cassandra/endpoints")
+	host := fmt.Sprintf("%q", o.run("cat cassandra/endpoints"))
+	return strings.NewReplacer("cassandra.example", host, `"3"`, `"1"`).Replace(values)
 }
 
 // install runs the guide's helm install with further flags.

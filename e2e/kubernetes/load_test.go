@@ -38,7 +38,8 @@ func (o *operator) newLoad() *load {
 	tlsConfig.ServerName = serviceHost
 	cl, err := client.New(client.Config{
 		Servers: []string{o.run("kubectl get service quipu -o jsonpath={.spec.clusterIP}") + ":8080"},
-		Token:   o.run("cat root.token"), TLS: tlsConfig, Timeout: waitTimeout,
+		Token:   o.run("cat root.token"), TLS: tlsConfig,
+		Timeout: 2 * waitTimeout, // a move pauses writes for several scripts
 	})
 	if err != nil {
 		o.t.Fatal(err)
