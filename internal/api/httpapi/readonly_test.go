@@ -29,6 +29,10 @@ func TestReadOnlyRoutes(t *testing.T) {
 			switch {
 			case route.path == otlpPath:
 				want, wantBody = http.StatusServiceUnavailable, "--read-only"
+			case strings.HasSuffix(c.path, "?hidden=true"): // even reads need an administrator
+				if !strings.Contains(c.body, `"add"`) {
+					want, wantBody = http.StatusOK, ""
+				}
 			case route.method == "GET", c.allowed.Has("read-all"), c.allowed == authtest.ClusterAdmins:
 				want, wantBody = http.StatusOK, ""
 			}

@@ -87,7 +87,7 @@ func TestSlowInit(t *testing.T) {
 
 // TestOtherSchemaVersion checks that a table of another version is rejected, and gets no new column families.
 func TestOtherSchemaVersion(t *testing.T) {
-	for version, want := range map[int]string{2: "serve a new table, and then copy the data", 99: "upgrade Quipu"} {
+	for version, want := range map[int]string{2: "a new table and run quipu restore", 99: "upgrade Quipu"} {
 		cfg := bigtabletest.Init(t, table.Layout{Shards: 1})
 		must(t, bigtabletest.Open(t, cfg).SetSchemaVersion(t.Context(), version))
 		must(t, admin(t, cfg).DeleteColumnFamily(t.Context(), cfg.Table, "blob"))

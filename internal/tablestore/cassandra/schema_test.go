@@ -173,7 +173,7 @@ func TestEarlierSchema(t *testing.T) {
 		`INSERT INTO $ks.quipu_layout (id, schema_version, cluster_id, shards, buckets, consistency, ready)
 			VALUES (0, 3, 0x01, 2, 16, 'quorum', true)`)
 	wantRejected(t, cfg, "has schema version 3")
-	wantRejected(t, cfg, "serve a new keyspace, and then copy the data")
+	wantRejected(t, cfg, "a new keyspace and run quipu restore")
 	var tables int
 	query := cassandratest.Session(t, cfg).Query("SELECT count(*) FROM system_schema.tables WHERE keyspace_name = ?", cfg.Keyspace)
 	if err := query.Scan(&tables); err != nil || tables != 1 {
