@@ -59,7 +59,7 @@ func testTableStoreBackup(t *testing.T, source, target database) {
 
 	expect(source, 0, "with 2 shards", "verify", backup)
 	expect(source, exitFailure, "not empty", "restore", backup)
-	expect(database{}, exitFailure, "--store cassandra", "restore", backup, "--data", t.TempDir())
+	expect(database{}, 0, "Restored", "restore", backup, "--data", t.TempDir())
 	data, err := os.ReadFile(backup)
 	if err == nil {
 		err = os.WriteFile(backup+".part", data[:len(data)-1], 0o600)
