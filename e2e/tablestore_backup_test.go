@@ -53,7 +53,7 @@ func testTableStoreBackup(t *testing.T, source, target database) {
 	})
 	waitUntil(t, "20 adds", func() bool { return acked.Load() >= 20 })
 	before, backup := acked.Load(), filepath.Join(t.TempDir(), "backup.tar")
-	expect(database{}, 0, "--shards 2", "backup", backup)
+	expect(database{}, 0, "restore it with", "backup", backup)
 	expect(source, 0, "no corruption found", "verify")
 	stop()
 
