@@ -333,7 +333,8 @@ const renameCost = 1 << 10
 
 // MaxEncodedOpSize returns an upper bound on the number of bytes that op adds to a log entry. For a call, it includes
 // space for typical effects, so that the evaluation rarely makes a batch grow. Each name that a call declares counts as a
-// record, because loading it costs as much. For a rename, the bound includes renameCost.
+// record, because loading it costs as much. For a rename, the bound includes renameCost, and for
+// KindAddCells minCellCost.
 func MaxEncodedOpSize(op *Op) int {
 	n := recordOverhead + len(op.Tenant) + len(op.Name)
 	switch op.Kind {
@@ -342,6 +343,9 @@ func MaxEncodedOpSize(op *Op) int {
 		n += recordOverhead * max(countNames(Payload(op))-1, 0)
 	case KindRename:
 		n += renameCost
+	case KindAddCells:
+		payloadBytes := len(Payload(op)) // counted below
+		n += fieldListSize(op.Kind, int(op.Value.Floor()), payloadBytes) - payloadBytes
 	}
 	n += len(op.Member)
 	if o := op.Options; o != nil {

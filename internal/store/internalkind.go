@@ -10,11 +10,22 @@ const (
 	KindCall
 	// KindEffects holds the writes and the reply of a procedure. Stores log it in place of a KindCall.
 	KindEffects
+
+	// The next kinds take a [FieldList]. They apply its entries in order, and either all or none of them.
+	// Result.Value and Result.Old are the number of fields of the name.
+
+	// KindInsertFields creates fields of a hash. It fails with CodePrecondition if one of them exists.
+	KindInsertFields
+	// KindRequireAbsent is a read that fails with CodePrecondition if a hash has one of the fields.
+	KindRequireAbsent
+	// KindAddCells adds to fields of a KindSums, and to one cell of each. It fails with CodeOverflow
+	// if a field or a cell would overflow, or if a field would have more than MaxCells cells.
+	KindAddCells
 )
 
 // IsInternal reports whether k is one of the internal kinds.
 func IsInternal(k Kind) bool {
-	return k == KindSweep || k == KindCall || k == KindEffects
+	return k == KindSweep || k == KindCall || k == KindEffects || k.Accepts(ArgFieldList)
 }
 
 // Payload returns the encoded arguments of an internal operation, or "" if it has none.

@@ -52,7 +52,7 @@ const (
 // Argument is a part of an [Op] that only some kinds accept. See [Kind.Accepts].
 type Argument uint16
 
-// The arguments. A kind that accepts ArgName, ArgItem, ArgField or ArgNewName also requires it.
+// The arguments. A kind that accepts ArgName, ArgItem, ArgField, ArgNewName or ArgFieldList also requires it.
 const (
 	ArgName        Argument = 1 << iota // Op.Name
 	ArgItem                             // Op.Member, as an item of a set
@@ -64,6 +64,7 @@ const (
 	ArgExpiry                           // Options.Expiry
 	ArgNewName                          // Options.NewName
 	ArgIfNew                            // the precondition IfItemAbsent
+	ArgFieldList                        // Options.Payload and Op.Value, as a FieldList
 )
 
 // kindInfo describes one kind of operation.
@@ -96,6 +97,10 @@ var kinds = [...]kindInfo{
 	KindSetField:    {name: "setField", on: KindHash, creates: true, args: ArgName | ArgField | ArgValue | ArgIfNew},
 	KindRemoveField: {name: "removeField", on: KindHash, args: ArgName | ArgField},
 	KindRename:      {name: "rename", args: ArgName | ArgNewName | ArgIfNew},
+
+	KindInsertFields:  {name: "insertFields", on: KindHash, creates: true, args: ArgName | ArgFieldList},
+	KindRequireAbsent: {name: "requireAbsent", on: KindHash, read: true, args: ArgName | ArgFieldList},
+	KindAddCells:      {name: "addCells", on: KindSums, creates: true, args: ArgName | ArgFieldList | ArgExpiry},
 }
 
 // info returns the description of k, which is empty if k is invalid.
@@ -106,12 +111,12 @@ func (k Kind) info() *kindInfo {
 	return &kinds[k]
 }
 
-// Valid reports whether k is one of the kinds of this package.
-func (k Kind) Valid() bool { return k.info().name != "" }
+// Valid reports whether k is a kind that a request can name.
+func (k Kind) Valid() bool { return k < KindSweep && k.info().name != "" }
 
 // String returns the kind's name as used in the HTTP API.
 func (k Kind) String() string {
-	if !k.Valid() {
+	if k.info().name == "" {
 		return "Kind(" + strconv.Itoa(int(k)) + ")"
 	}
 	return k.info().name
@@ -127,7 +132,7 @@ func (k Kind) CreatesName() bool { return k.info().creates }
 func (k Kind) Accepts(args Argument) bool { return k.info().args&args != 0 }
 
 // NameKind returns the kind of name that operations of this kind need, or KindNone if any will do. On a name of
-// another kind, they fail with CodeWrongKind.
+// another kind, they fail with CodeWrongKind. See KindSums for the exceptions.
 func (k Kind) NameKind() NameKind { return k.info().on }
 
 // NameKind is the type of data stored under a name. It is distinct from [Kind], the type of an
@@ -144,9 +149,13 @@ const (
 	// KindHash is a hash: a map from fields to numbers. A field has the format of an item, and its value has the
 	// range of a counter.
 	KindHash
+	// KindSums holds packed sums. It is like a hash, but each field also has up to MaxCells cells, and
+	// always equals their sum. Only KindAddCells adds to it. It accepts KindGetField and KindRemoveField,
+	// and can expire or be deleted, but it cannot be renamed or replaced.
+	KindSums
 )
 
-// String returns "none", "counter", "set" or "hash".
+// String returns "none", "counter", "set", "hash" or "sums".
 func (k NameKind) String() string {
 	switch k {
 	case KindCounter:
@@ -155,6 +164,8 @@ func (k NameKind) String() string {
 		return "set"
 	case KindHash:
 		return "hash"
+	case KindSums:
+		return "sums"
 	default:
 		return "none"
 	}

@@ -19,7 +19,7 @@ func TestValidateFollowsKinds(t *testing.T) {
 		ArgNewName:          func(op *Op) { op.Options.NewName = "other" },
 		ArgIfNew:            func(op *Op) { op.Options.If.Kind = IfItemAbsent },
 	}
-	for k := range Kind(255) {
+	for k := range KindSweep {
 		for extra := range set {
 			op := Op{Kind: k, Tenant: quipu.DefaultTenant, Options: new(Options)}
 			for arg, setArg := range set {

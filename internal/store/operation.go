@@ -44,7 +44,7 @@ type Options struct {
 	Clamp bool
 
 	// Expiry changes the name's expiry. A rejected operation leaves the expiry unchanged. Only KindAdd, KindSet,
-	// KindReset and KindExpire accept it. For a set or a hash, add a KindExpire to an atomic batch.
+	// KindReset, KindAddCells and KindExpire accept it. For a set or a hash, add a KindExpire to an atomic batch.
 	Expiry Expiry
 
 	// If is the operation's precondition. The request ID is checked first, so a retry of an applied

@@ -121,8 +121,8 @@ type ListRequest struct {
 	Prefix string
 	// After is the ListPage.After of the previous page, or empty for the first page.
 	After string
-	// Kind restricts ListNames to one kind, and KindNone lists all kinds. ListItems lists the fields of a hash if
-	// Kind is KindHash, and the items of a set otherwise. A name of another kind has no entries.
+	// Kind restricts ListNames to one kind, and KindNone lists all kinds. ListItems lists fields if
+	// Kind is KindHash or KindSums, and the items of a set otherwise. A name of another kind has no entries.
 	Kind NameKind
 	// Limit is the maximum number of entries, from 1 to limit.ListPage.
 	Limit int
@@ -146,6 +146,8 @@ type ListEntry struct {
 	Value    quipu.Decimal // value of a counter or field, or number of items or fields
 	Revision uint64
 	ExpireAt int64 // log time in milliseconds, or 0 for no expiry
+	// Cells holds the encoded cells of a field of KindSums, by ascending index. See CutCell.
+	Cells string
 }
 
 // AsError converts err to a *quipu.Error. An error without a code becomes CodeDeadline if it is a context timeout, and

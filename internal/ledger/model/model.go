@@ -55,8 +55,15 @@ type entry struct {
 	value    quipu.Decimal
 	items    map[string]bool
 	fields   map[string]quipu.Decimal
+	cells    map[string]cells // by field; only for packed sums
 	revision uint64
 	expireAt int64
+}
+
+func (e *entry) clone() *entry {
+	c := *e
+	c.items, c.fields, c.cells = maps.Clone(e.items), maps.Clone(e.fields), maps.Clone(e.cells)
+	return &c
 }
 
 type idKey struct {
@@ -438,9 +445,7 @@ func (m *Model) snapshot() *Model {
 	for name, t := range m.tenants {
 		tenantCopy := &tenant{names: make(map[string]*entry, len(t.names)), lastRemoval: t.lastRemoval}
 		for n, e := range t.names {
-			entryCopy := *e
-			entryCopy.items, entryCopy.fields = maps.Clone(e.items), maps.Clone(e.fields)
-			tenantCopy.names[n] = &entryCopy
+			tenantCopy.names[n] = e.clone()
 		}
 		c.tenants[name] = tenantCopy
 	}
@@ -572,14 +577,28 @@ func requiredKind(op *store.Op) store.NameKind {
 		return store.KindCounter
 	case store.KindCount, store.KindHasItem, store.KindAddItem, store.KindRemoveItem:
 		return store.KindItems
-	case store.KindGetField, store.KindAddField, store.KindSetField, store.KindRemoveField:
+	case store.KindGetField, store.KindAddField, store.KindSetField, store.KindRemoveField,
+		store.KindInsertFields, store.KindRequireAbsent:
 		return store.KindHash
+	case store.KindAddCells:
+		return store.KindSums
 	case store.KindSet:
 		if op.Options == nil || !op.Options.Replace {
 			return store.KindCounter
 		}
 	}
 	return store.KindNone
+}
+
+// accepts reports whether e has the kind that op and its options require.
+func (e *entry) accepts(op *store.Op, o *store.Options) bool {
+	if o.RequireKind != store.KindNone && e.kind != o.RequireKind {
+		return false
+	}
+	if e.kind == store.KindSums && (op.Kind == store.KindGetField || op.Kind == store.KindRemoveField) {
+		return true
+	}
+	return requiredKind(op) == store.KindNone || requiredKind(op) == e.kind
 }
 
 // applyOp applies op as operation m.opNumber. It ignores the request ID.
@@ -601,13 +620,8 @@ func (m *Model) applyOp(op *store.Op) store.Result {
 	}
 	res := m.currentResult(op)
 	e := m.find(op.Tenant, op.Name)
-	if e != nil {
-		if k := requiredKind(op); k != store.KindNone && e.kind != k {
-			return m.reject(op, quipu.CodeWrongKind)
-		}
-		if o.RequireKind != store.KindNone && e.kind != o.RequireKind {
-			return m.reject(op, quipu.CodeWrongKind)
-		}
+	if e != nil && (!e.accepts(op, o) || m.misusesSums(op, e)) {
+		return m.reject(op, quipu.CodeWrongKind)
 	}
 	if m.exceedsMaxNames(op) {
 		return m.reject(op, quipu.CodeTooManyNames)
@@ -653,6 +667,10 @@ func (m *Model) applyOp(op *store.Op) store.Result {
 		return m.writeField(op, e, res)
 	case store.KindRemoveItem, store.KindRemoveField:
 		return m.removeItem(op, e, res)
+	case store.KindInsertFields, store.KindAddCells:
+		return m.writeFields(op, e, res)
+	case store.KindRequireAbsent:
+		return m.requireAbsent(op, e, res)
 	case store.KindRename:
 		return m.rename(op, e, res)
 	case store.KindExpire:
@@ -713,6 +731,7 @@ func (m *Model) removeItem(op *store.Op, e *entry, res store.Result) store.Resul
 	}
 	delete(e.items, op.Member)
 	delete(e.fields, op.Member)
+	delete(e.cells, op.Member)
 	e.revision = m.opNumber
 	res.MemberExisted, res.Changed, res.Revision = true, true, m.opNumber
 	res.Value = quipu.Int(int64(len(e.items)))
@@ -870,9 +889,12 @@ func (m *Model) List(req store.ListRequest) store.ListPage {
 			}
 		}
 	case store.ListItems:
-		if e := m.find(req.Tenant, req.Name); e != nil && (e.kind == store.KindHash) == (req.Kind == store.KindHash) {
+		if req.Kind != store.KindHash && req.Kind != store.KindSums {
+			req.Kind = store.KindItems
+		}
+		if e := m.find(req.Tenant, req.Name); e != nil && e.kind == req.Kind {
 			for field, value := range e.fields {
-				entries = append(entries, store.ListEntry{Name: field, Value: value})
+				entries = append(entries, store.ListEntry{Name: field, Value: value, Cells: e.cells[field].encode()})
 			}
 			for item := range e.items {
 				entries = append(entries, store.ListEntry{Name: item})
