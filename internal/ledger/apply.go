@@ -35,9 +35,8 @@ type machine struct {
 	write     decodedWrite              // the write of a call that is being applied
 
 	// Prefetching.
-	prefetchSink uint64                // keeps the compiler from removing prefetch loads
-	hints        [prefetchWidth]uint32 // likely cache indexes of the prefetched records' names
-	hint         uint32                // the hint for the record being applied
+	hints [prefetchWidth]uint32 // likely cache indexes of the prefetched records' names
+	hint  uint32                // the hint for the record being applied
 }
 
 // apply applies the next log entry. It panics with a storageError if it cannot read the storage.
@@ -174,6 +173,12 @@ func (sm *machine) applyBatch(e *Entry) store.ApplyStatus {
 // prefetchWidth is the number of lookups that are prefetched together.
 const prefetchWidth = 32
 
+// keepLoads keeps the compiler from removing the loads that its argument depends on. Go has no
+// portable prefetch instruction.
+//
+//go:noinline
+func keepLoads(uint64) {}
+
 // noHint is the hint for a name whose cache index is unknown.
 const noHint = ^uint32(0)
 
@@ -250,20 +255,25 @@ func (sm *machine) prefetch(records []store.Record) {
 			sink ^= sm.cache.current.ids.prefetch(idHash(&o.ID, records[i].Hash))
 		}
 	}
-	sm.prefetchSink = sink
+	keepLoads(sink)
 }
+
+const checksumMultiplier = 0x9e3779b97f4a7c15 // 2^64 divided by the golden ratio
 
 // updateChecksum mixes a record's operation number, tenant, name and result into the running checksum.
 func (sm *machine) updateChecksum(r *store.Record, res *store.RecordResult) {
-	const multiplier = 0x9e3779b97f4a7c15 // 2^64 divided by the golden ratio
 	h := xxhash.Sum64String(r.Op.Name)
 	if r.Op.Tenant != quipu.DefaultTenant { // saves a hash in the common case
 		h ^= bits.RotateLeft64(xxhash.Sum64String(r.Op.Tenant), 17)
 	}
-	h += res.Revision*multiplier + uint64(res.ExpireAt)
+	h += res.Revision*checksumMultiplier + uint64(res.ExpireAt)
 	h ^= uint64(res.Code)<<32 + uint64(res.Overflows.Count())<<40
-	h = bits.RotateLeft64(h*multiplier, 31) ^ (uint64(res.Value.Floor()) + res.Value.Fraction()*multiplier)
-	sm.meta.checksum = bits.RotateLeft64((sm.meta.checksum^h)*multiplier, 29) + sm.meta.opNumber
+	value := uint64(res.Value.Floor()) + res.Value.Fraction()*checksumMultiplier
+	sm.mixChecksum(bits.RotateLeft64(h*checksumMultiplier, 31) ^ value)
+}
+
+func (sm *machine) mixChecksum(h uint64) {
+	sm.meta.checksum = bits.RotateLeft64((sm.meta.checksum^h)*checksumMultiplier, 29) + sm.meta.opNumber
 }
 
 // applyOnce applies an operation and records its request ID, if it has one. A retry returns the
@@ -377,8 +387,7 @@ func (sm *machine) prepareWrite(op *store.Op, hash uint64, v nameView) nameView 
 // removeName deletes a name with its items or fields.
 func (sm *machine) removeName(t *tenant, index uint32) {
 	if e := sm.cache.names.entry(index); e.kind != store.KindCounter {
-		sm.cache.dropSet(sm.cache.setOf(e))
-		sm.cache.current.removals += e.value
+		sm.cache.dropSet(sm.cache.setOf(e), e.value)
 	}
 	sm.unlinkName(t, index)
 }
@@ -395,7 +404,7 @@ func (sm *machine) unlinkName(t *tenant, index uint32) {
 	}
 }
 
-// createName turns the cache entry of an absent name into an empty counter, item set or hash.
+// createName turns the cache entry of an absent name into an empty name of the given kind.
 func (sm *machine) createName(t *tenant, index uint32, kind store.NameKind) *cacheEntry {
 	e := sm.cache.markDirty(index)
 	s := nameState{kind: kind}
@@ -454,7 +463,7 @@ func (sm *machine) check(op *store.Op, v *nameView, opts *store.Options, fractio
 	switch {
 	case opts.If.Kind != store.IfAlways && !sm.meetsPrecondition(v, op, opts.If):
 		return quipu.CodePrecondition
-	case v.exists && !(v.hasKind(requiredKind(op)) && v.hasKind(opts.RequireKind)):
+	case v.exists && !(sm.acceptsKind(op, v) && v.hasKind(opts.RequireKind)):
 		return quipu.CodeWrongKind
 	case !v.exists && op.Kind.CreatesName() && sm.exceedsMaxNames(op, v):
 		return quipu.CodeTooManyNames
@@ -486,17 +495,27 @@ func (sm *machine) meetsPrecondition(v *nameView, op *store.Op, p store.Precondi
 	}
 }
 
-// requiredKind returns the kind that an existing name must have for op, or KindNone for any kind.
-func requiredKind(op *store.Op) store.NameKind {
-	if op.Kind == store.KindSet && op.Options != nil && op.Options.Replace {
-		return store.KindNone
+// acceptsKind reports whether op can work on its name v, which exists.
+func (sm *machine) acceptsKind(op *store.Op, v *nameView) bool {
+	switch {
+	case op.Kind == store.KindRename:
+		return v.kind != store.KindSums && sm.lookupTarget(op).kind != store.KindSums
+	case op.Kind == store.KindSet && op.Options != nil && op.Options.Replace:
+		return v.kind != store.KindSums
+	case op.Kind == store.KindGetField, op.Kind == store.KindRemoveField:
+		return hasFields(v.kind)
 	}
-	return op.Kind.NameKind()
+	return v.hasKind(op.Kind.NameKind())
 }
+
+func hasFields(kind store.NameKind) bool { return kind == store.KindHash || kind == store.KindSums }
 
 // readsItem reports whether op reads its item or field if its name has the given kind.
 func readsItem(op *store.Op, kind store.NameKind) bool {
-	return op.Kind.Accepts(store.ArgItem|store.ArgField) && op.Kind.NameKind() == kind
+	if hasFields(kind) {
+		return op.Kind.Accepts(store.ArgField)
+	}
+	return kind == store.KindItems && op.Kind.Accepts(store.ArgItem)
 }
 
 var noOptions store.Options
@@ -558,6 +577,10 @@ func (sm *machine) applyOp(op *store.Op, hash uint64) store.Result {
 		sm.addItem(op, sm.prepareWrite(op, hash, view), &res)
 	case store.KindRemoveItem:
 		sm.removeItem(op, sm.prepareWrite(op, hash, view), &res)
+	case store.KindInsertFields, store.KindAddCells:
+		sm.writeFieldList(op, hash, view, &res)
+	case store.KindRequireAbsent:
+		res.Code = sm.requireAbsent(op, &view)
 	case store.KindExpire:
 		view = sm.prepareWrite(op, hash, view)
 		if view.exists {

@@ -40,13 +40,16 @@ type cache struct {
 	lookups     map[string][]byte
 	lookupBytes int64
 	keepLookups bool // set between LoadBatch and Apply
-	storedItems itemFilter
+	// What is known about the stored items; see learn.go. The change sets take precedence over it.
+	filter itemFilter
+	sums   *sumCache
+	scans  scanQueue
 	// upcomingItems lists the items that the loaded batches use, in order, for each name that is the target of a rename. It is
 	// nil unless the cache is pinned, and aliases the batches. See readAhead.
 	upcomingItems map[tenantName][]string
 
 	// Eviction.
-	maxBytes       int64                        // limit on names.bytes
+	maxBytes       int64                        // limit on names.bytes plus itemBytes
 	maxIdleTenants int                          // limit on cached tenants that have no cached names
 	afterEviction  struct{ names, tenants int } // cache sizes after the last eviction
 	pins           int                          // nothing is evicted while it is positive
@@ -86,7 +89,7 @@ func newCache(storage kv.Storage, m *meta, maxBytes int64) *cache {
 	c := &cache{
 		storage: storage, names: newNameCache(), tenants: make(map[string]*tenant), maxBytes: maxBytes, maxIdleTenants: 256,
 		cachedExpiries:  *btree.NewBTreeGOptions(lessExpiring, btree.Options{NoLocks: true}),
-		minStoredExpiry: never,
+		minStoredExpiry: never, filter: newItemFilter(), sums: newSumCache(),
 	}
 	c.startAt(m)
 	return c
@@ -94,7 +97,9 @@ func newCache(storage kv.Storage, m *meta, maxBytes int64) *cache {
 
 // startAt makes m the last checkpoint of a cache that holds no data.
 func (c *cache) startAt(m *meta) {
-	c.meta, c.saved, c.storedItems = m, m.saved(), itemFilter{lastOldSet: m.lastSetID}
+	c.meta, c.saved = m, m.saved()
+	filterBytes, _ := filterLimits(c.maxBytes)
+	c.filter.reset(m.lastSetID, filterBytes)
 	c.generation = cleanGeneration + 1
 	c.current = newChangeSet(c.generation, 0, 0)
 }
@@ -180,11 +185,10 @@ func newChangeSet(generation uint32, ids, items int) *changeSet {
 const (
 	dirtyNameBytes   = entryBytes + 32
 	dirtyExpiryBytes = 80
-	dirtyItemBytes   = 128 // includes the value of a field
 	dirtyTenantBytes = 200
 	dropBytes        = 200 // range deletions for a keyspace or an item set
 	treeBytes        = 200 // an empty B-tree of names
-	sortedKeyBytes   = 32  // a key in changeSet.sortedNames
+	sortedKeyBytes   = 32  // a key in changeSet.sortedNames or sortedItems
 	dirtySetBytes    = 64  // a group of changeSet.sortedItems
 )
 
@@ -434,14 +438,13 @@ func (c *cache) evict() {
 	if c.pins > 0 {
 		return
 	}
-	if !c.keepLookups && c.lookupBytes > min(max(c.maxBytes/lookupDivisor, minLookupBytes), maxLookupBytes) {
-		clear(c.lookups) // keeps the capacity, because the map is in heavy use
-		c.lookupBytes = 0
+	if !c.keepLookups {
+		c.evictItems()
 	}
 	newNames := max(c.names.count-c.afterEviction.names, 0)
 	newTenants := max(len(c.tenants)-c.afterEviction.tenants, 0)
 	defer func() { c.afterEviction.names, c.afterEviction.tenants = c.names.count, len(c.tenants) }()
-	c.names.evict(c.maxBytes, evictScanBase+evictScanPerInsert*newNames, c.onEvict)
+	c.names.evict(c.maxBytes-c.itemBytes(), evictScanBase+evictScanPerInsert*newNames, c.onEvict)
 	c.compact()
 
 	// A tenant is busy, and must stay cached, if it has cached names or belongs to a change set.
@@ -469,6 +472,23 @@ func (c *cache) evict() {
 			c.lastTenant = nil
 		}
 	}
+}
+
+// itemBytes returns the part of c.maxBytes that is not available to names.
+func (c *cache) itemBytes() int64 { return c.filter.bytes() + c.sums.bytes }
+
+// evictItems shrinks the lookups, the filter and the cached sums to their limits.
+func (c *cache) evictItems() {
+	if c.lookupBytes > min(max(c.maxBytes/lookupDivisor, minLookupBytes), maxLookupBytes) {
+		clear(c.lookups) // keeps the capacity, because the map is in heavy use
+		c.lookupBytes = 0
+	}
+	c.filter.resize(c.maxBytes, c.meta.lastSetID)
+
+	// The filter and the sums can take half of the cache from the names, and use another quarter if
+	// the names do not need it.
+	quarter := c.maxBytes / 4
+	c.sums.evict(3*quarter-min(c.names.bytes, quarter)-c.filter.bytes(), c.meta.time)
 }
 
 // compact moves the names to a new name cache if the limit has changed, and the memory of evicted names makes the
@@ -512,7 +532,11 @@ func (c *cache) dropKeyspace(keyspace uint64) {
 }
 
 // dropSet schedules a range deletion of the set's items for the next checkpoint.
-func (c *cache) dropSet(k setKey) {
+func (c *cache) dropSet(k setKey, items int64) {
+	if k.set <= c.saved.lastSetID {
+		c.filter.noteDropped(k, items)
+	}
+	c.current.removals += items
 	c.current.droppedSets = append(c.current.droppedSets, k)
 	c.current.bytes += dropBytes
 }
@@ -524,7 +548,7 @@ func (c *cache) setOf(e *cacheEntry) setKey {
 
 // The methods below access the items of a set and the fields of a hash, which are both called items here. They use the
 // item's stored value: nil if it is absent, empty for an item of a set, and an encoded number for a field. The caller must
-// not modify a returned value.
+// not modify a returned value, which is valid until the item changes or the lock is released.
 
 // readItemNow is like readNow for an item of the set that name holds. It caches the items that it reads ahead.
 func (c *cache) readItemNow(name tenantName, set setKey, item string) (value []byte, err error) {
@@ -540,9 +564,8 @@ func (c *cache) readItemNow(name tenantName, set setKey, item string) (value []b
 	return value, err
 }
 
-// changedItem looks up an item in the change sets.
-func (c *cache) changedItem(k setKey, item string) (value []byte, changed bool) {
-	hash := itemHash(k.set, item)
+// changedItem looks up an item in the change sets. hash is its itemHash.
+func (c *cache) changedItem(hash uint64, k setKey, item string) (value []byte, changed bool) {
 	if value, changed = c.current.items.get(hash, k, item); changed || c.frozen == nil {
 		return value, changed
 	}
@@ -551,31 +574,34 @@ func (c *cache) changedItem(k setKey, item string) (value []byte, changed bool) 
 
 // knownItem looks up an item in memory. If known is false, the caller must read the storage.
 func (c *cache) knownItem(k setKey, item string) (value []byte, known bool) {
-	if value, changed := c.changedItem(k, item); changed || k.set > c.saved.lastSetID {
+	hash := itemHash(k.set, item)
+	if value, changed := c.changedItem(hash, k, item); changed || k.set > c.saved.lastSetID {
 		return value, true
 	}
-	if c.storedItems.excludes(k.set, item) {
-		return nil, true
+	if value, known = c.sums.get(hash, k, item); known || c.filter.excludes(k, item) {
+		return value, true
 	}
 	c.scratch = appendItemKey(c.scratch[:0], k.keyspace, k.set, item)
 	value, known = c.lookups[string(c.scratch)]
 	return value, known
 }
 
-// setItem records the new value of an item in the current change set. It retains value.
+// setItem records the new value of an item in the current change set.
 func (c *cache) setItem(k setKey, item string, value []byte) {
-	items, hash := &c.current.items, itemHash(k.set, item)
-	index, found := items.find(hash, k, item)
-	if !found {
-		index = items.add(hash, k, item)
-		c.current.bytes += int64(dirtyItemBytes + len(item))
-		if isNewGroup := c.current.sortedItems.add(k, items.entries[index].item); isNewGroup {
+	items := &c.current.items
+	before := items.bytes
+	index, added := items.findOrAdd(k, item, len(value))
+	e := &items.entries[index]
+	if added {
+		c.current.bytes += sortedKeyBytes
+		if isNewGroup := c.current.sortedItems.add(k, items.item(e)); isNewGroup {
 			c.current.bytes += dirtySetBytes
 		}
 	}
-	e := &items.entries[index]
-	if c.undo.enabled {
-		c.undo.items = append(c.undo.items, itemUndo{index, e.changed, e.value})
+	if u := &c.undo; u.enabled {
+		u.items = append(u.items, itemUndo{index, e.state, len(u.values)})
+		u.values = append(u.values, items.value(e)...)
 	}
-	e.changed, e.value = true, value
+	items.setValue(e, value)
+	c.current.bytes += items.bytes - before
 }

@@ -17,9 +17,10 @@ import (
 //     markDirty copies it first (copy-on-write).
 //  3. writeSetBuilder.finish adds the other changes.
 //  4. Storage.Write commits the checkpoint.
-//  5. completeCheckpoint marks the cache entries clean, so that they can be evicted.
+//  5. learnCheckpoint updates what memory knows about the stored items.
+//  6. completeCheckpoint marks the cache entries clean, so that they can be evicted.
 //
-// Steps 1, 2 and 5 hold the ledger's lock for short periods. Steps 3 and 4 run without it.
+// Steps 3 and 4 run without the ledger's lock. The others hold it for short periods.
 
 // Checkpoint makes all applied log entries durable with one Storage.Write, and returns the index and term of
 // the last one. Its cost is proportional to the changes since the previous checkpoint. It may run
@@ -58,7 +59,7 @@ func (l *Ledger) Checkpoint(ctx context.Context) (index, term uint64, err error)
 		l.checkpointNanos.Store(0) // turns off the gradual slowdown in ShouldThrottle
 		return 0, 0, fmt.Errorf("checkpoint at entry %d: %w", w.saved.index, err)
 	}
-	l.updateItemFilter(w)
+	l.learnCheckpoint(w)
 	l.checkpointNanos.Store(int64(time.Since(start)))
 	l.completeCheckpoint(changes)
 	return w.saved.index, w.saved.term, nil

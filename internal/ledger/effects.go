@@ -45,7 +45,7 @@ func effectsOf(op *store.Op) (fx effects, err error) {
 
 // isAllowedInCall reports whether a procedure may run op.
 func isAllowedInCall(op *store.Op) bool {
-	return op.Kind.Accepts(store.ArgName) && op.ID().IsZero() && canStoreRecord(op, 1)
+	return op.Kind.Valid() && op.Kind.Accepts(store.ArgName) && op.ID().IsZero() && canStoreRecord(op, 1)
 }
 
 func appendWrite(dst []byte, op *store.Op) []byte {

@@ -521,6 +521,9 @@ func canStoreRecord(op *store.Op, ops uint64) bool {
 	if op.Kind == store.KindEffects && !canStoreEffects(op) {
 		return false
 	}
+	if op.Kind.Accepts(store.ArgFieldList) && !store.HasValidFieldList(op) {
+		return false
+	}
 	o := op.Options
 	if o == nil {
 		return op.Kind != store.KindRename

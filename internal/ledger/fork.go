@@ -32,7 +32,10 @@ const maxRetainedForkNames = 1 << 14
 
 func newFork(parent *Ledger) *fork {
 	f := &fork{parent: parent}
-	f.cache = &cache{fork: f, names: newNameCache(), tenants: make(map[string]*tenant)}
+	f.cache = &cache{
+		fork: f, names: newNameCache(), tenants: make(map[string]*tenant),
+		filter: newItemFilter(), sums: newSumCache(),
+	}
 	f.tx.fork = f
 	return f
 }
@@ -164,16 +167,16 @@ func (f *fork) listItems(req *store.ListRequest) (page store.ListPage, skipped i
 		return page, 0
 	}
 	set := f.cache.setOf(v.entry)
-	own := f.cache.itemSource(set)
+	own := f.cache.itemSource(set, v.kind)
 	f.load(func(ld *loader) (err error) {
 		if !f.parent.cache.sortItems(set, ld) {
 			return nil
 		}
-		source := f.parent.cache.itemSource(set)
-		source.changed[len(source.changed)-1] = f.cache.itemSource(set).changed[1] // a new iterator for each attempt
+		source := f.parent.cache.itemSource(set, v.kind)
+		source.changed[len(source.changed)-1] = f.cache.itemSource(set, v.kind).changed[1] // a new iterator for each attempt
 		inherited := source.entry
 		source.entry = func(item string, value []byte) (e store.ListEntry, listed bool, err error) {
-			if _, changed := f.cache.changedItem(set, item); changed {
+			if _, changed := f.cache.changedItem(itemHash(set.set, item), set, item); changed {
 				e, listed, err = own.entry(item, nil)
 			} else {
 				e, listed, err = inherited(item, value)

@@ -1,6 +1,8 @@
 package ledger
 
 import (
+	"encoding/binary"
+
 	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/store"
 )
@@ -11,11 +13,12 @@ import (
 // readField replaces the values in res with the number in op's field, and reports whether the field exists.
 func (sm *machine) readField(op *store.Op, v *nameView, res *store.Result) bool {
 	var stored []byte
-	if v.kind == store.KindHash {
+	if hasFields(v.kind) {
 		stored = sm.item(v, op.Member)
 	}
-	number := must(decodeFieldValue(stored))
-	res.Value, res.Old = number, number
+	number, _, err := decodeItemValue(v.kind, stored)
+	res.Value = must(number, err)
+	res.Old = res.Value
 	return stored != nil
 }
 
@@ -53,7 +56,8 @@ func (sm *machine) writeField(v nameView, field string, number quipu.Decimal, is
 	} else {
 		e = sm.createName(v.tenant, v.index, store.KindHash)
 	}
-	sm.cache.setItem(sm.cache.setOf(e), field, store.AppendDecimal(nil, number))
+	var buffer [2 * binary.MaxVarintLen64]byte
+	sm.cache.setItem(sm.cache.setOf(e), field, store.AppendDecimal(buffer[:0], number))
 	if isNew {
 		e.value++
 	}

@@ -1,65 +1,144 @@
 package ledger
 
 import (
-	"slices"
-
 	"github.com/cespare/xxhash/v2"
+	"github.com/hashicorp/golang-lru/v2/simplelru"
 
 	"github.com/quipudb/quipu/internal/ledger/bloom"
 )
 
 // itemFilter proves that most new items are not in the storage, so that adding them needs no read.
 //
-// It covers only the sets and hashes that were created after it. Every stored item of such a set was written by a checkpoint of this
-// ledger, and is added to the filter before the checkpoint's change set is discarded. The filter therefore has no false negatives.
-// Only checkpoints change it, which keeps the guarantees of LoadBatches. A full filter is replaced by an empty one.
-//
-// The zero value covers no set. Ledger.mu guards the filter, but the running checkpoint may read it without the lock.
+// It is a Bloom filter of every stored item that it covers. It covers the sets that were created after
+// its last reset, and the part of an older set that a scan has passed; see learn.go. A Bloom filter can
+// neither grow nor remove an item, so it is reset to change its size. Ledger.mu guards it.
 type itemFilter struct {
-	lastOldSet uint64       // the filter covers larger set IDs
-	bits       bloom.Filter // nil until a checkpoint writes an item of a covered set
-	items      int          // approximate number of distinct items in bits
+	lastOldSet uint64                            // the filter covers all sets with a larger ID
+	scans      *simplelru.LRU[setKey, *itemScan] // of the older sets
+
+	size    int64        // of bits in bytes, once it is allocated
+	bits    bloom.Filter // nil until the first item
+	items   int64        // approximate number of distinct items in bits
+	dropped int64        // approximate number of those whose set has been dropped
 }
 
-// The filter uses one part in itemFilterDivisor of Options.CacheBytes, up to maxItemFilterBytes.
 const (
-	itemFilterDivisor  = 32
-	maxItemFilterBytes = 32 << 20
+	// With fewer bits per item than goodFilterBits, more than 1% of the new items need a read. The filter
+	// then grows to roomyFilterBits if it can. If not, it serves until a tenth of them do.
+	roomyFilterBits, goodFilterBits, poorFilterBits = 40, 10, 5
+
+	// filterItemsPerLookup is the credit for one lookup of an absent item.
+	filterItemsPerLookup = 64
+	// filterScanBytes is the estimated memory cost of an element of itemFilter.scans.
+	filterScanBytes = 256
 )
+
+// filterLimits returns the initial and the largest size of the filter for a cache, in bytes.
+func filterLimits(cacheBytes int64) (smallest, largest int64) {
+	return min(cacheBytes/32, 32<<20), cacheBytes / 8 * 3
+}
+
+func newItemFilter() itemFilter {
+	return itemFilter{scans: newSetLRU(func(_ setKey, s *itemScan) { s.cancel() })}
+}
+
+// reset empties the filter. lastSetID is the largest ID that any set has.
+func (f *itemFilter) reset(lastSetID uint64, size int64) {
+	f.scans.Purge()
+	*f = itemFilter{lastOldSet: lastSetID, scans: f.scans, size: size}
+}
 
 func itemFilterHash(set uint64, item string) uint64 { return withSetID(xxhash.Sum64String(item), set) }
 
-// excludes reports whether the storage certainly lacks an item.
-func (f *itemFilter) excludes(set uint64, item string) bool {
-	return f.bits != nil && set > f.lastOldSet && !f.bits.MayContain(itemFilterHash(set, item))
+func (f *itemFilter) bytes() int64 { return int64(8*len(f.bits) + filterScanBytes*f.scans.Len()) }
+
+func (f *itemFilter) hasBitsPerItem(n int64) bool { return 8*f.size >= n*f.items }
+
+func (f *itemFilter) covers(set setKey, item string) bool {
+	if set.set > f.lastOldSet {
+		return true
+	}
+	s, ok := f.scans.Get(set)
+	return ok && s.covers(item)
 }
 
-// updateItemFilter adds the items of a checkpoint that the storage has written.
-func (l *Ledger) updateItemFilter(w *writeSetBuilder) {
-	f := &l.cache.storedItems
-	hashes := make([]uint64, 0, w.changes.items.count)
-	for i := range w.changes.items.entries {
-		if e := &w.changes.items.entries[i]; e.value != nil && e.set.set > f.lastOldSet {
-			hashes = append(hashes, itemFilterHash(e.set.set, e.item))
+// excludes reports whether the storage certainly lacks an item.
+func (f *itemFilter) excludes(set setKey, item string) bool {
+	return f.covers(set, item) && (f.bits == nil || !f.bits.MayContain(itemFilterHash(set.set, item)))
+}
+
+func (f *itemFilter) add(hash uint64) {
+	if f.bits == nil {
+		f.bits = bloom.New(int(f.size) * 8 / bloom.BitsPerKey)
+	}
+	if f.bits.Add(hash) {
+		f.items++
+	}
+}
+
+// prefetch loads the bits for some results of itemFilterHash into the CPU cache.
+func (f *itemFilter) prefetch(hashes []uint64) {
+	if f.bits == nil {
+		return
+	}
+	var sink uint64
+	for _, hash := range hashes {
+		sink ^= f.bits.Prefetch(hash)
+	}
+	keepLoads(sink)
+}
+
+// update adds some entries of changes that a checkpoint has written.
+func (f *itemFilter) update(changes *itemTable, entries []itemEntry) {
+	hashes := make([]uint64, 0, prefetchWidth)
+	for i := range entries {
+		if e := &entries[i]; e.state == itemPresent && f.covers(e.set, changes.item(e)) {
+			hashes = append(hashes, itemFilterHash(e.set.set, changes.item(e)))
 		}
 	}
-	capacity := int(min(l.opts.CacheBytes/itemFilterDivisor, maxItemFilterBytes)) * 8 / bloom.BitsPerKey
-	bits := f.bits
-	if bits == nil && len(hashes) > 0 {
-		bits = bloom.New(capacity)
+	f.prefetch(hashes)
+	for _, hash := range hashes {
+		f.add(hash)
 	}
-	// An incomplete filter is harmless, because the frozen change set has the missing items and takes precedence.
-	for chunk := range slices.Chunk(hashes, namesPerLock) {
-		l.withMeasuredLock(func() {
-			f.bits = bits
-			for _, hash := range chunk {
-				if bits.Add(hash) {
-					f.items++
-				}
-			}
-		})
+}
+
+// noteAbsent records that a lookup in the storage did not find an item.
+func (f *itemFilter) noteAbsent(set setKey, item string, queue *scanQueue) {
+	if f.covers(set, item) || !f.hasBitsPerItem(goodFilterBits) {
+		return
 	}
-	if f.items > capacity {
-		l.withMeasuredLock(func() { *f = itemFilter{lastOldSet: w.saved.lastSetID} })
+	s, ok := f.scans.Get(set)
+	if !ok {
+		s = &itemScan{set: set, learn: func(item string, _ []byte) { f.add(itemFilterHash(set.set, item)) }}
+		f.scans.Add(set, s)
+	}
+	queue.addCredit(s, filterItemsPerLookup)
+}
+
+// noteDropped records that a stored set with the given number of items was dropped.
+func (f *itemFilter) noteDropped(set setKey, items int64) {
+	if f.covers(set, "") {
+		f.dropped = min(f.dropped+items, f.items)
+	}
+}
+
+// resize resets the filter if its size no longer suits its items or the limit of the cache. It also
+// forgets the scans of the sets that were used least recently.
+func (f *itemFilter) resize(cacheBytes int64, lastSetID uint64) {
+	const minScans = 16
+	smallest, largest := filterLimits(cacheBytes)
+	for f.scans.Len() > max(minScans, int(smallest/filterScanBytes)) {
+		f.scans.RemoveOldest()
+	}
+	if f.bits == nil {
+		f.size = min(max(f.size, smallest), largest)
+		return
+	}
+	wanted := min(max((f.items-f.dropped)*roomyFilterBits/8, smallest), largest)
+	grow := !f.hasBitsPerItem(goodFilterBits) && wanted >= 2*f.size
+	// A filter that has just grown has few items too, so only dropped items make it shrink.
+	shrink := f.dropped*roomyFilterBits/8 > f.size/2 && wanted <= f.size/2
+	if grow || shrink || f.size > largest || !f.hasBitsPerItem(poorFilterBits) {
+		f.reset(lastSetID, wanted)
 	}
 }

@@ -2,6 +2,7 @@ package ledger
 
 import (
 	"encoding/binary"
+	"fmt"
 	"math"
 	"unsafe"
 
@@ -28,6 +29,23 @@ func appendItemKey(dst []byte, keyspace, set uint64, item string) []byte {
 	dst = binary.BigEndian.AppendUint64(dst, keyspace)
 	dst = binary.BigEndian.AppendUint64(dst, set)
 	return append(dst, item...)
+}
+
+// itemKeyOffset is the offset of the item in its key, after the prefix, the keyspace and the set ID.
+const itemKeyOffset = 1 + 8 + 8
+
+// parseItemKey is the reverse of appendItemKey. The item aliases key.
+func parseItemKey(key []byte) (set setKey, item string) {
+	set = setKey{kv.KeyspaceOf(key), binary.BigEndian.Uint64(key[itemKeyOffset-8:])}
+	return set, unsafeString(key[itemKeyOffset:])
+}
+
+// itemsFrom returns the keys of the set's items, starting at first.
+func (k setKey) itemsFrom(first string) kv.Range {
+	return kv.Range{
+		Start: appendItemKey(nil, k.keyspace, k.set, first),
+		End:   appendItemKey(nil, k.keyspace, k.set+1, ""),
+	}
 }
 
 func appendTenantKey(dst []byte, name string) []byte {
@@ -101,7 +119,7 @@ func decodeNameValue(data []byte) (nameState, error) {
 	s.expireAt = int64(d.uvarint())
 	s.set = d.uvarint()
 	s.fraction = d.fraction()
-	if len(d.data) > 0 || s.kind == store.KindNone || s.kind > store.KindHash {
+	if len(d.data) > 0 || s.kind == store.KindNone || s.kind > store.KindSums {
 		d.fail()
 	}
 	return s, d.err
@@ -110,18 +128,19 @@ func decodeNameValue(data []byte) (nameState, error) {
 // itemValue is the stored value of an item of a set.
 var itemValue = []byte{}
 
-// decodeFieldValue decodes the number in a field of a hash, which store.AppendDecimal has encoded. It returns 0 for an absent
-// field and for an item of a set.
-func decodeFieldValue(data []byte) (number quipu.Decimal, err error) {
-	if len(data) == 0 {
-		return number, nil
+var errMalformedItem = fmt.Errorf("%w: the value of an item or field cannot be decoded", ErrInconsistent)
+
+// decodeItemValue decodes the stored value of an item or field of a name of the given kind. The number
+// is 0 for an item of a set, and if data is nil. Only packed sums have cells, which alias data.
+func decodeItemValue(kind store.NameKind, data []byte) (number quipu.Decimal, cells string, err error) {
+	if data == nil || kind == store.KindItems && len(data) == 0 {
+		return number, "", nil
 	}
-	d := decoder{data: data}
-	number = quipu.NewDecimal(d.varint(), d.fraction())
-	if len(d.data) > 0 {
-		d.fail()
+	number, cells, ok := store.CutDecimal(unsafeString(data))
+	if hasCells := cells != ""; !ok || !hasFields(kind) || hasCells != (kind == store.KindSums) {
+		return quipu.Decimal{}, "", errMalformedItem
 	}
-	return number, d.err
+	return number, cells, nil
 }
 
 // nameKeyOffset is the offset of the name in its key, after the prefix and the keyspace.
@@ -155,7 +174,7 @@ func appendIDValue(dst []byte, r *store.Receipt, idTime int64) []byte {
 }
 
 // maxIDValueBytes is the maximum number of bytes that appendIDValue appends before the reply.
-const maxIDValueBytes = 8 + 2 + 7*binary.MaxVarintLen64
+const maxIDValueBytes = 8 + 3 + 7*binary.MaxVarintLen64
 
 func decodeIDValue(data []byte, idTime int64) (store.Receipt, error) {
 	d := decoder{data: data}
@@ -186,14 +205,14 @@ const (
 
 // appendResult encodes a result:
 //
-//	u8 flags, [u8 code], [uvarint fraction, uvarint old fraction], varint value,
+//	uvarint flags, [u8 code], [uvarint fraction, uvarint old fraction], varint value,
 //	varint value minus old, [varint expiry], varint time, varint revision
 //
 // The fields in brackets are present if their flag is set. They default to CodeOK, 0 and no expiry.
 // The time and revision are stored as differences from now and revision.
 func appendResult(dst []byte, r *store.Result, now int64, revision uint64) []byte {
-	flags := byte(r.Kind) << resultKindShift
-	set := func(bit byte, on bool) {
+	flags := uint64(r.Kind) << resultKindShift
+	set := func(bit uint64, on bool) {
 		if on {
 			flags |= bit
 		}
@@ -205,7 +224,7 @@ func appendResult(dst []byte, r *store.Result, now int64, revision uint64) []byt
 	set(resultCode, r.Code != quipu.CodeOK || hasFractions)
 	set(resultMemberExisted, r.MemberExisted)
 	set(resultExpiry, r.ExpireAt != 0)
-	dst = append(dst, flags)
+	dst = binary.AppendUvarint(dst, flags)
 	if hasFractions {
 		dst = append(dst, byte(r.Code)|resultFractions)
 		dst = binary.AppendUvarint(binary.AppendUvarint(dst, r.Value.Fraction()), r.Old.Fraction())
@@ -222,7 +241,10 @@ func appendResult(dst []byte, r *store.Result, now int64, revision uint64) []byt
 }
 
 func (d *decoder) result(now int64, revision uint64) store.Result {
-	flags := d.byte()
+	flags := d.uvarint()
+	if flags>>resultKindShift > uint64(store.KindSums) {
+		d.fail()
+	}
 	r := store.Result{
 		Existed: flags&resultExisted != 0, Changed: flags&resultChanged != 0, Replayed: flags&resultReplayed != 0,
 		MemberExisted: flags&resultMemberExisted != 0, Kind: store.NameKind(flags >> resultKindShift),

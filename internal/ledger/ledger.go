@@ -20,7 +20,7 @@
 //
 // # Terms
 //
-//   - A name is a counter, an item set or a hash within a tenant, like a key in Redis.
+//   - A name is a counter, an item set, a hash or packed sums within a tenant, like a key in Redis.
 //   - A log entry ([Entry]) is one element of the store's log. A cache entry holds one name in memory,
 //     and its cache index is its position in the name cache.
 //   - A keyspace is the numeric key prefix under which a tenant's names are stored. Dropping a tenant
@@ -68,8 +68,8 @@ import (
 
 // Options configures a Ledger. The zero value selects the defaults.
 type Options struct {
-	// CacheBytes limits the name cache (default 512 MiB). Dirty entries cannot be evicted, so they may
-	// exceed the limit.
+	// CacheBytes limits the name cache, the item filter and the cached sums together (default 512 MiB).
+	// Dirty entries cannot be evicted, so they may exceed the limit.
 	CacheBytes int64
 	// CheckpointBytes is the memory that changes may use before CheckpointDue returns true. A restart
 	// rereads one to two times this amount. The default is CacheBytes/11, plus a discount if the
@@ -320,16 +320,18 @@ type Stats struct {
 	LastOpNumber    uint64
 	// Checksum is the running checksum at AppliedIndex.
 	Checksum uint64
-	// CacheEntries and CacheBytes are the size of the name cache. DirtyBytes is the size of the
-	// current change set.
+	// CacheEntries is the number of cached names, and CacheBytes the memory that counts toward
+	// Options.CacheBytes. DirtyBytes is the size of the current change set.
 	CacheEntries, CacheBytes, DirtyBytes int64
+	// ItemCacheBytes is the part of CacheBytes that the item filter and the cached sums use.
+	ItemCacheBytes int64
 	// ApplyCacheMisses counts the names, items and request IDs that Apply read from the storage.
 	ApplyCacheMisses uint64
 	// Checkpoints counts the checkpoints completed since the ledger was opened.
 	Checkpoints uint64
 	// CheckpointNanos is the duration of the last checkpoint, or 0 if it failed.
 	CheckpointNanos uint64
-	// MaxLockHoldNanos is the longest time that a checkpoint has held the ledger's lock.
+	// MaxLockHoldNanos is the longest time that a checkpoint or a scan has held the ledger's lock.
 	MaxLockHoldNanos uint64
 	// ReclaimCompactions counts the compactions that Reclaim has requested since Open.
 	ReclaimCompactions uint64
@@ -345,7 +347,8 @@ func (l *Ledger) Stats() Stats {
 	return Stats{
 		AppliedIndex: l.meta.index, CheckpointIndex: c.saved.index,
 		LastOpNumber: l.meta.opNumber, Checksum: l.meta.checksum,
-		CacheEntries: int64(c.names.count), CacheBytes: c.names.bytes, DirtyBytes: c.current.bytes,
+		CacheEntries: int64(c.names.count), CacheBytes: c.names.bytes + c.itemBytes(),
+		ItemCacheBytes: c.itemBytes(), DirtyBytes: c.current.bytes,
 		ApplyCacheMisses: c.misses, Checkpoints: l.checkpoints,
 		CheckpointNanos: uint64(l.checkpointNanos.Load()), MaxLockHoldNanos: l.maxLockHold,
 	}

@@ -101,7 +101,7 @@ func (c *cache) listSource(req *store.ListRequest, ld *loader) *listSource {
 	if !c.sortItems(c.setOf(e), ld) {
 		return nil
 	}
-	return c.itemSource(c.setOf(e))
+	return c.itemSource(c.setOf(e), e.kind)
 }
 
 func (c *cache) sortNames(keyspace uint64, ld *loader) bool {
@@ -122,8 +122,8 @@ func (c *cache) sortChanges(ld *loader, sortSome func(*changeSet) bool) bool {
 
 // listedKind returns the kind that the name of a store.ListItems request must have.
 func listedKind(req *store.ListRequest) store.NameKind {
-	if req.Kind == store.KindHash {
-		return store.KindHash
+	if hasFields(req.Kind) {
+		return req.Kind
 	}
 	return store.KindItems
 }
@@ -147,24 +147,19 @@ func (c *cache) nameSource(t *tenant, kind store.NameKind) *listSource {
 	}
 }
 
-func (c *cache) itemSource(set setKey) *listSource {
+func (c *cache) itemSource(set setKey, kind store.NameKind) *listSource {
 	return &listSource{
 		prefix:  appendItemKey(nil, set.keyspace, set.set, ""),
 		stored:  set.set <= c.saved.lastSetID,
 		changed: c.changedNames(func(s *changeSet) nameIter { return s.sortedItems.iter(set) }),
 		entry: func(item string, value []byte) (store.ListEntry, bool, error) {
-			if newer, changed := c.changedItem(set, item); changed {
+			if newer, changed := c.changedItem(itemHash(set.set, item), set, item); changed {
 				value = newer
 			}
-			return itemEntry(item, value)
+			number, cells, err := decodeItemValue(kind, value)
+			return store.ListEntry{Name: item, Value: number, Cells: strings.Clone(cells)}, value != nil, err
 		},
 	}
-}
-
-// itemEntry returns the list entry for an item or field with the given stored value, and whether it exists.
-func itemEntry(item string, value []byte) (e store.ListEntry, exists bool, err error) {
-	number, err := decodeFieldValue(value)
-	return store.ListEntry{Name: item, Value: number}, value != nil, err
 }
 
 func (c *cache) tenantSource() *listSource {
@@ -262,10 +257,7 @@ func (b *pageBuilder) addStored(key, value []byte) error {
 	if err := b.addChanged(key); err != nil {
 		return err
 	}
-	if value == nil {
-		value = []byte{} // nil means that the name is not stored
-	}
-	return b.add(string(key[len(b.source.prefix):]), value)
+	return b.add(string(key[len(b.source.prefix):]), scannedValue(value))
 }
 
 // addChanged adds the changed names whose keys precede end, or all of them if end is nil. The stored pairs before
@@ -307,6 +299,10 @@ func (b *pageBuilder) add(name string, value []byte) error {
 	case len(b.page.Entries) == b.req.Limit:
 		b.page.More = true
 		return kv.ErrStopScan
+	}
+	const smallPage = 32
+	if len(b.page.Entries) == smallPage { // the page will probably be full, so it grows only once more
+		b.page.Entries = slices.Grow(b.page.Entries, min(b.req.Limit, limit.ListPage)-smallPage)
 	}
 	b.page.Entries = append(b.page.Entries, e)
 	b.page.After = name

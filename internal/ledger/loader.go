@@ -218,10 +218,21 @@ func (c *cache) install(key []byte, tenantName string, view kv.KeyView, i int) e
 	case err != nil:
 	case key[0] == kv.PrefixTenant:
 		_, err = c.installTenant(key, value)
+	case key[0] == kv.PrefixItem:
+		c.installItem(key, value)
 	default:
 		c.addLookup(key, value)
 	}
 	return err
+}
+
+// installItem caches the stored value of an item. If the item is absent, the filter could have saved
+// the lookup. Sums that have a table do not need the filter.
+func (c *cache) installItem(key, value []byte) {
+	c.addLookup(key, value)
+	if set, item := parseItemKey(key); value == nil && !c.sums.tables.Contains(set) {
+		c.filter.noteAbsent(set, item, &c.scans)
+	}
 }
 
 // The methods below report whether data is in memory or known to be absent. Otherwise they add the keys that
@@ -245,16 +256,24 @@ func (c *cache) hasBatches(batches []*store.Batch, missing *missingKeys) {
 	}
 }
 
-// hasRenamedItem covers op's item or field in the sets and hashes that the renames can move to op's name. It also
-// lists the item in c.upcomingItems.
+// hasRenamedItem covers op's items or fields in the sets and hashes that the renames can move to op's name. It also
+// lists them in c.upcomingItems.
 func (c *cache) hasRenamedItem(op *store.Op, renames renameSources, missing *missingKeys) {
 	name := tenantName{op.Tenant, op.Name}
-	if renames[name] == nil || !readsItem(op, store.KindItems) && !readsItem(op, store.KindHash) {
+	if renames[name] == nil || !op.Kind.Accepts(store.ArgItem|store.ArgField|store.ArgFieldList) {
 		return
 	}
-	c.upcomingItems[name] = append(c.upcomingItems[name], op.Member)
-	for _, source := range renames.of(op.Tenant, op.Name) {
-		c.hasOp(&store.Op{Kind: op.Kind, Tenant: op.Tenant, Name: source, Member: op.Member}, store.Hash(op.Tenant, source), missing)
+	if op.Kind.Accepts(store.ArgFieldList) {
+		for field := range store.Fields(op) {
+			c.upcomingItems[name] = append(c.upcomingItems[name], field)
+		}
+	} else {
+		c.upcomingItems[name] = append(c.upcomingItems[name], op.Member)
+	}
+	onSource := *op
+	onSource.Options = &store.Options{Payload: store.Payload(op)} // the request ID belongs to op's name
+	for _, onSource.Name = range renames.of(op.Tenant, op.Name) {
+		c.hasOp(&onSource, store.Hash(op.Tenant, onSource.Name), missing)
 	}
 }
 
@@ -290,11 +309,15 @@ func (c *cache) hasOp(op *store.Op, hash uint64, missing *missingKeys) bool {
 		hasID = c.hasCallData(op, t, missing) && hasID
 	}
 	e, ok := c.hasName(t, op.Name, hash, missing)
-	if op.Kind == store.KindRename {
+	switch {
+	case op.Kind == store.KindRename:
 		_, hasTarget := c.hasName(t, op.Options.NewName, store.Hash(op.Tenant, op.Options.NewName), missing)
 		ok = ok && hasTarget
-	} else if e != nil && readsItem(op, e.kind) {
+	case e == nil:
+	case readsItem(op, e.kind):
 		_, ok = c.hasItem(c.setOf(e), op.Member, missing)
+	case op.Kind.Accepts(store.ArgFieldList) && op.Kind.NameKind() == e.kind:
+		ok = c.hasFieldList(op, e, missing)
 	}
 	return ok && hasID
 }
@@ -370,7 +393,7 @@ func (c *cache) hasID(op *store.Op, hash uint64, t *tenant, missing *missingKeys
 // resident is a faster form of hasOp that avoids loading the name's cache entry, and so has rare false
 // positives. It also returns the name's likely cache index, or noHint.
 func (c *cache) resident(op *store.Op, hash uint64) (index uint32, ok bool) {
-	usesOnlyName := op.Member == "" && op.Kind != store.KindRename && !isCall(op)
+	usesOnlyName := op.Member == "" && !op.Kind.Accepts(store.ArgNewName|store.ArgFieldList) && !isCall(op)
 	if t := c.cachedTenant(op.Tenant); t != nil && usesOnlyName {
 		if index, ok = c.names.candidate(hash); ok {
 			return index, op.Options == nil || c.hasID(op, hash, t, nil)

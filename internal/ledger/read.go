@@ -23,7 +23,7 @@ func (l *Ledger) Resident(ops []store.Op, hashes []uint64, hints []uint32) bool 
 	for i := range ops {
 		if i%prefetchWidth == 0 && hashes != nil {
 			end := min(i+prefetchWidth, len(ops))
-			l.machine.prefetchSink ^= l.cache.prefetch(ops[i:end], hashes[i:end])
+			keepLoads(l.cache.prefetch(ops[i:end], hashes[i:end]))
 		}
 		index, ok := l.cache.resident(&ops[i], hashOf(ops, hashes, i))
 		if !ok {
@@ -59,10 +59,8 @@ func (c *cache) prefetch(ops []store.Op, hashes []uint64) (sink uint64) {
 		if c.frozen != nil {
 			sink ^= c.frozen.items.prefetch(tableHashes[i])
 		}
-		if c.storedItems.bits != nil {
-			sink ^= c.storedItems.bits.Prefetch(filterHashes[i])
-		}
 	}
+	c.filter.prefetch(filterHashes[:len(ops)])
 	return sink
 }
 
@@ -76,6 +74,7 @@ func hashOf(ops []store.Op, hashes []uint64, i int) uint64 {
 // Load caches the data that the operations need. The data may be evicted at any time afterwards. Load works on
 // namesPerLock operations at a time, so that a large request does not delay Apply for long.
 func (l *Ledger) Load(ctx context.Context, ops []store.Op) error {
+	l.continueScans(ctx)
 	for chunk := range slices.Chunk(ops, namesPerLock) {
 		err := l.load(ctx, func(ld *loader) error {
 			l.cache.hasOps(chunk, &ld.missing)
@@ -98,7 +97,7 @@ func (l *Ledger) LoadBatch(b *store.Batch) error {
 	for i := range b.Records {
 		if i%prefetchWidth == 0 {
 			for j := i; j < min(i+prefetchWidth, len(b.Records)); j++ {
-				l.machine.prefetchSink ^= l.cache.names.prefetch(b.Records[j].Hash)
+				keepLoads(l.cache.names.prefetch(b.Records[j].Hash))
 			}
 		}
 		r := &b.Records[i]
@@ -124,6 +123,7 @@ func (l *Ledger) LoadBatch(b *store.Batch) error {
 // The caller must call release soon, because the cache grows meanwhile. Further calls of release do nothing.
 // After an error, release is nil and the ledger remains usable.
 func (l *Ledger) LoadBatches(ctx context.Context, batches []*store.Batch) (release func(), err error) {
+	l.continueScans(ctx)
 	release = l.pin()
 	err = l.load(ctx, func(ld *loader) error {
 		l.cache.hasBatches(batches, &ld.missing)
@@ -158,7 +158,8 @@ func (l *Ledger) unpin() {
 func (l *Ledger) TryRead(now int64, ops []store.Op, results []store.Result) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return l.checkUsable() == nil && l.readCached(now, ops, results, nil)
+	// After an error, the caller falls back to Read, which reports it.
+	return l.checkUsable() == nil && l.cache.hasOps(ops, nil) && l.readCached(now, ops, results) == nil
 }
 
 // Read is like TryRead, but reads the storage if necessary.
@@ -172,20 +173,29 @@ func (l *Ledger) Read(ctx context.Context, now int64, ops []store.Op, results []
 		}
 	}
 	return l.load(ctx, func(ld *loader) error {
-		l.readCached(now, ops, results, &ld.missing)
-		return nil
+		if !l.cache.hasOps(ops, &ld.missing) {
+			return nil
+		}
+		return l.readCached(now, ops, results)
 	})
 }
 
-// readCached executes read-only operations if all of their data is in memory. l.mu must be held.
-func (l *Ledger) readCached(now int64, ops []store.Op, results []store.Result, missing *missingKeys) bool {
-	if !l.cache.hasOps(ops, missing) {
-		return false
-	}
+// readCached executes read-only operations whose data is in memory. It fails if a stored value cannot
+// be decoded. l.mu must be held.
+func (l *Ledger) readCached(now int64, ops []store.Op, results []store.Result) (err error) {
+	defer func() {
+		switch p := recover().(type) {
+		case nil:
+		case storageError:
+			err = p.err
+		default:
+			panic(p)
+		}
+	}()
 	names := l.cache.names.count
 	l.machine.read(now, ops, results)
 	if l.cache.names.count > names {
 		l.evict() // reads also add cache entries, even for absent names
 	}
-	return true
+	return nil
 }

@@ -19,6 +19,15 @@ func fetchValue(ctx context.Context, storage kv.Storage, key []byte) ([]byte, er
 	return bytes.Clone(value), err
 }
 
+// scannedValue returns a value that a scan has visited. The storage may pass nil for an empty value,
+// but to the ledger nil means that the key is absent.
+func scannedValue(value []byte) []byte {
+	if value == nil {
+		return []byte{}
+	}
+	return value
+}
+
 // scanView is like view.Scan, but also returns the error of visit.
 func scanView(view kv.RangeView, visit kv.VisitFunc) (next []byte, err error) {
 	var visitErr error

@@ -16,6 +16,7 @@ type undoLog struct {
 	names   []nameUndo
 	tenants []tenantUndo
 	items   []itemUndo
+	values  []byte   // of the items, concatenated
 	ids     []uint32 // positions in changeSet.ids
 
 	savedTenants int // length of tenants at the last savepoint
@@ -41,8 +42,8 @@ type tenantUndo struct {
 
 type itemUndo struct {
 	index   uint32 // in changeSet.items
-	changed bool
-	value   []byte
+	state   itemState
+	valueAt int // in undoLog.values
 }
 
 // beginGroup starts to record changes for rollBack, and returns the first savepoint.
@@ -65,7 +66,10 @@ func (c *cache) savepoint() savepoint {
 // endGroup stops recording changes, and discards the record.
 func (c *cache) endGroup() {
 	u := &c.undo
-	*u = undoLog{names: reuse.Reset(u.names), tenants: reuse.Reset(u.tenants), items: reuse.Reset(u.items), ids: u.ids[:0]}
+	*u = undoLog{
+		names: reuse.Reset(u.names), tenants: reuse.Reset(u.tenants),
+		items: u.items[:0], values: u.values[:0], ids: u.ids[:0],
+	}
 }
 
 // rollBack undoes the changes since a savepoint.
@@ -81,7 +85,9 @@ func (c *cache) rollBack(to *savepoint) {
 	}
 	for _, x := range slices.Backward(u.items[to.items:]) {
 		e := &changes.items.entries[x.index]
-		e.changed, e.value = x.changed, x.value
+		changes.items.setValue(e, u.values[x.valueAt:])
+		e.state = x.state
+		u.values = u.values[:x.valueAt]
 	}
 	for _, pos := range u.ids[to.ids:] {
 		changes.bytes -= int64(kv.PairBytes(changes.ids.At(pos)) + idSlotBytes)
@@ -91,5 +97,5 @@ func (c *cache) rollBack(to *savepoint) {
 	changes.droppedKeyspaces = changes.droppedKeyspaces[:to.droppedKeyspaces]
 	changes.droppedSets = changes.droppedSets[:to.droppedSets]
 	u.names, u.ids, u.savedTenants = u.names[:to.names], u.ids[:to.ids], to.tenants
-	u.tenants, u.items = slices.Delete(u.tenants, to.tenants, len(u.tenants)), slices.Delete(u.items, to.items, len(u.items))
+	u.tenants, u.items = slices.Delete(u.tenants, to.tenants, len(u.tenants)), u.items[:to.items]
 }

@@ -40,8 +40,8 @@ type TenantReport struct {
 }
 
 // Verify checks the state in dir, which must not be open. It verifies the block checksums, each
-// tenant's name counts, the items of each set, the fields of each hash, and that every expiring name is in
-// the expiry index. The returned error joins the problems found.
+// tenant's name counts, the items of each set, the fields of each hash, the cells of packed sums, and that
+// every expiring name is in the expiry index. The returned error joins the problems found.
 func Verify(dir string, fs vfs.FS) (r Report, err error) {
 	ctx := context.Background()
 	err = view(ctx, dir, fs, func(disk *pebblekv.Storage, m *meta) error {
@@ -161,7 +161,7 @@ func (v *verifier) checkTenant(ctx context.Context, tenantName string, t tenantS
 		case s.kind == store.KindItems:
 			r.Sets++
 			r.Items += s.value
-		case s.kind == store.KindHash:
+		case hasFields(s.kind):
 			r.Hashes++
 			r.Fields += s.value
 		default:
@@ -217,14 +217,13 @@ func (v *verifier) checkExpiries() error {
 
 // countItems counts the items of a set or the fields of a hash, and checks their values.
 func (v *verifier) countItems(keyspace uint64, s *nameState) (n int64, err error) {
-	span := kv.Range{Start: appendItemKey(nil, keyspace, s.set, ""), End: appendItemKey(nil, keyspace, s.set+1, "")}
-	err = v.disk.Scan(span, func(_, value []byte) error {
+	err = v.disk.Scan(setKey{keyspace, s.set}.itemsFrom(""), func(_, value []byte) error {
 		n++
-		if hasNumber := len(value) > 0; hasNumber != (s.kind == store.KindHash) {
-			return ErrMalformed
+		number, cells, err := decodeItemValue(s.kind, scannedValue(value))
+		if err != nil || s.kind != store.KindSums {
+			return err
 		}
-		_, err := decodeFieldValue(value)
-		return err
+		return checkCells(number, cells)
 	})
 	return n, err
 }

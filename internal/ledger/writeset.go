@@ -52,7 +52,7 @@ func newWriteSetBuilder(changes *changeSet, m *meta, previous *saved) *writeSetB
 		drop(kv.NumberKey(kv.PrefixItem, keyspace), numberKeyEnd(kv.PrefixItem, keyspace))
 	}
 	for _, k := range changes.droppedSets {
-		drop(appendItemKey(nil, k.keyspace, k.set, ""), appendItemKey(nil, k.keyspace, k.set+1, ""))
+		w.Dropped = append(w.Dropped, k.itemsFrom(""))
 	}
 	if m.firstLiveKeyspace != previous.firstLiveKeyspace {
 		w.dropsTenant = true
@@ -104,10 +104,11 @@ func (w *writeSetBuilder) finish() {
 		{Start: []byte{kv.PrefixUUID}, End: kv.UUIDKeyStart(uint64(max(w.saved.watermark, 0)))},
 	}
 	w.State.Add([]byte{kv.PrefixMeta}, w.meta)
-	for i := range w.changes.items.entries {
-		if e := &w.changes.items.entries[i]; e.changed {
-			w.keyBuf = appendItemKey(w.keyBuf[:0], e.set.keyspace, e.set.set, e.item)
-			w.State.Add(w.keyBuf, e.value)
+	items := &w.changes.items
+	for i := range items.entries {
+		if e := &items.entries[i]; e.state != itemUnknown {
+			w.keyBuf = appendItemKey(w.keyBuf[:0], e.set.keyspace, e.set.set, items.item(e))
+			w.State.Add(w.keyBuf, items.value(e))
 		}
 	}
 	w.addResults()

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"slices"
 	"sync"
 
 	"go.etcd.io/raft/v3/raftpb"
@@ -301,7 +302,7 @@ func (a *applier) replay(entries []*raftpb.Entry) error {
 		if err == nil && e.GetType() != raftpb.EntryNormal {
 			err = a.applyConfChange(e)
 		} else if err == nil {
-			_, err = a.replica.ledger.Apply(d.entry)
+			err = replayEntry(a.replica.ledger, d.entry)
 		}
 		if err != nil {
 			return fmt.Errorf("apply entry %d: %w", e.GetIndex(), err)
@@ -312,6 +313,19 @@ func (a *applier) replay(entries []*raftpb.Entry) error {
 		}
 	}
 	return nil
+}
+
+// replayEntry applies an entry whose names were preloaded. It first loads the fields of any lists, so
+// that the ledger reads them together and starts to relearn their hashes.
+func replayEntry(l *ledger.DiskLedger, e *ledger.Entry) error {
+	hasList := func(r store.Record) bool { return r.Op.Kind.Accepts(store.ArgFieldList) }
+	if e.Type == ledger.EntryBatch && slices.ContainsFunc(e.Batch.Records, hasList) {
+		if err := l.LoadBatch(e.Batch); err != nil {
+			return err
+		}
+	}
+	_, err := l.Apply(e)
+	return err
 }
 
 // checkpointIfOverdue bounds the memory of a replay, which runs without the checkpointer. It also saves the

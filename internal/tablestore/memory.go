@@ -15,7 +15,11 @@ func (s *Store) balanceCaches() {
 	var used []int64
 	for _, o := range s.owners {
 		if sh := o.running.Load(); sh != nil {
-			shards, used = append(shards, sh), append(used, sh.Stats().Ledger.CacheBytes)
+			// The item filter and the cached sums may use only a part of a shard's limit. They count
+			// four times, or else the next limit would evict them.
+			stats := sh.Stats().Ledger
+			shards = append(shards, sh)
+			used = append(used, stats.CacheBytes+3*stats.ItemCacheBytes)
 		}
 	}
 	for i, limit := range divideCache(s.cfg.CacheBytes, used) {

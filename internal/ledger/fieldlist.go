@@ -1,0 +1,165 @@
+package ledger
+
+import (
+	"iter"
+
+	"github.com/cespare/xxhash/v2"
+
+	"github.com/quipudb/quipu/clients/go/quipu"
+	"github.com/quipudb/quipu/internal/store"
+)
+
+// This file loads and applies the operations that take a store.FieldList.
+
+// hasFieldList is like hasItem for the fields in op's list. e is the cache entry of op's name.
+func (c *cache) hasFieldList(op *store.Op, e *cacheEntry, missing *missingKeys) bool {
+	set := c.setOf(e)
+	if set.set > c.saved.lastSetID || c.sums.isComplete(set) {
+		return true
+	}
+	misses := 0
+	for field := range c.prefetchedFields(op, set) {
+		if _, ok := c.hasItem(set, field, missing); ok {
+			continue
+		}
+		if missing == nil {
+			return false
+		}
+		misses++
+	}
+	if misses > 0 && c.cachesSums(e) {
+		c.scans.addCredit(c.sums.use(set, c.meta.time).scan, misses*sumFieldsPerLookup)
+	}
+	return misses == 0
+}
+
+// cachesSums reports whether a name gets a sumTable. A name that is too large would only evict the
+// tables of the others, and then its own.
+func (c *cache) cachesSums(e *cacheEntry) bool {
+	if e.kind != store.KindSums || c.fork != nil {
+		return false
+	}
+	return e.value*sumFieldBytes < c.maxBytes/4 || c.sums.tables.Contains(c.setOf(e))
+}
+
+// prefetchedFields is like store.Fields, but loads what the lookups of the next fields in set need
+// into the CPU cache.
+func (c *cache) prefetchedFields(op *store.Op, set setKey) iter.Seq2[string, store.Cell] {
+	return func(yield func(string, store.Cell) bool) {
+		var fields [prefetchWidth]string
+		var cells [prefetchWidth]store.Cell
+		n, left := 0, op.Value.Floor()
+		for fields[n], cells[n] = range store.Fields(op) {
+			n++
+			left--
+			if n < prefetchWidth && left > 0 {
+				continue
+			}
+			c.prefetchItems(set, fields[:n])
+			for i := range n {
+				if !yield(fields[i], cells[i]) {
+					return
+				}
+			}
+			n = 0
+		}
+	}
+}
+
+func (c *cache) prefetchItems(set setKey, items []string) {
+	hashes := make([]uint64, len(items), prefetchWidth)
+	for i, item := range items {
+		hashes[i] = itemHash(set.set, item)
+	}
+	c.current.items.prefetchAll(hashes)
+	if c.frozen != nil {
+		c.frozen.items.prefetchAll(hashes)
+	}
+	if t, ok := c.sums.tables.Peek(set); ok {
+		t.fields.prefetchAll(hashes)
+		return
+	}
+	for i, item := range items {
+		hashes[i] = itemFilterHash(set.set, item)
+	}
+	c.filter.prefetch(hashes)
+}
+
+// requireAbsent returns the code of a store.KindRequireAbsent.
+func (sm *machine) requireAbsent(op *store.Op, v *nameView) quipu.Code {
+	if !v.exists {
+		return quipu.CodeOK
+	}
+	for field := range sm.cache.prefetchedFields(op, sm.cache.setOf(v.entry)) {
+		if sm.item(v, field) != nil {
+			return quipu.CodePrecondition
+		}
+	}
+	return quipu.CodeOK
+}
+
+// writeFieldList applies a store.KindInsertFields or store.KindAddCells, either entirely or not at all.
+func (sm *machine) writeFieldList(op *store.Op, hash uint64, v nameView, res *store.Result) {
+	c := sm.cache
+	if !c.undo.enabled {
+		c.beginGroup()
+		defer c.endGroup()
+	}
+	start := c.savepoint()
+
+	v = sm.prepareWrite(op, hash, v)
+	isNew := !v.exists
+	if isNew {
+		sm.createName(v.tenant, v.index, op.Kind.NameKind())
+		v = sm.viewOf(v.tenant, v.index)
+	}
+	e := c.markDirty(v.index)
+	if res.Code = sm.writeFields(op, &v); res.Code != quipu.CodeOK {
+		c.rollBack(&start)
+		return
+	}
+	if c.cachesSums(e) {
+		t := c.sums.use(c.setOf(e), sm.meta.time)
+		if isNew {
+			t.scan.done = true // nothing is stored yet
+		}
+	}
+	e.revision = sm.meta.opNumber
+	res.Changed, res.Kind, res.Value, res.Revision = true, e.kind, quipu.Int(e.value), e.revision
+	sm.applyExpire(v, op.Options, res)
+}
+
+// writeFields applies the entries of op's list to the dirty name v, up to the first that fails. The
+// result of a list has no values, so it mixes them into the running checksum.
+func (sm *machine) writeFields(op *store.Op, v *nameView) quipu.Code {
+	set := sm.cache.setOf(v.entry)
+	var buffer [store.MaxSumBytes]byte
+	for field, cell := range sm.cache.prefetchedFields(op, set) {
+		stored := sm.item(v, field)
+		value, code := newFieldValue(buffer[:0], op.Kind, stored, cell)
+		if code != quipu.CodeOK {
+			return code
+		}
+		if stored == nil {
+			v.entry.value++
+		}
+		sm.cache.setItem(set, field, value)
+		sm.mixChecksum(xxhash.Sum64(value))
+	}
+	return quipu.CodeOK
+}
+
+// newFieldValue appends to dst the value of a field after one entry of a list.
+func newFieldValue(dst []byte, kind store.Kind, stored []byte, cell store.Cell) ([]byte, quipu.Code) {
+	if kind == store.KindInsertFields {
+		if stored != nil {
+			return nil, quipu.CodePrecondition
+		}
+		return store.AppendDecimal(dst, cell.Value), quipu.CodeOK
+	}
+	value, ok, err := addCell(dst, stored, cell)
+	if !must(ok, err) {
+		return nil, quipu.CodeOverflow
+	}
+	return value, quipu.CodeOK
+}

@@ -1,0 +1,62 @@
+package ledger
+
+import (
+	"fmt"
+
+	"github.com/quipudb/quipu/clients/go/quipu"
+	"github.com/quipudb/quipu/internal/store"
+)
+
+// Packed sums are stored like a hash. The value of a field is its sum, followed by its cells in order
+// of their indexes. See store.AppendDecimal and store.AppendCell.
+
+// addCell appends to dst the value of a field after an add to one cell. stored is the old value, or nil
+// for a new field. ok is false if the add would overflow.
+func addCell(dst, stored []byte, add store.Cell) (value []byte, ok bool, err error) {
+	sum, cells, err := decodeItemValue(store.KindSums, stored)
+	if err != nil {
+		return nil, false, err
+	}
+	// Split the cells around the one that changes.
+	var old quipu.Decimal
+	before, after, others := "", cells, 0
+	for rest := cells; rest != ""; {
+		var cell store.Cell
+		if cell, rest, ok = store.CutCell(rest); !ok {
+			return nil, false, errMalformedItem
+		}
+		if cell.Index == add.Index {
+			old, after = cell.Value, rest
+			continue
+		}
+		if cell.Index < add.Index {
+			before, after = cells[:len(cells)-len(rest)], rest
+		}
+		others++
+	}
+	sum, sumFits := sum.Add(add.Value)
+	updated, cellFits := old.Add(add.Value)
+	if !sumFits || !cellFits || others >= store.MaxCells {
+		return nil, false, nil
+	}
+	dst = append(store.AppendDecimal(dst, sum), before...)
+	dst = store.AppendCell(dst, store.Cell{Index: add.Index, Value: updated})
+	return append(dst, after...), true, nil
+}
+
+// checkCells returns an error unless the cells of a field are in order, and add up to its sum.
+func checkCells(sum quipu.Decimal, cells string) error {
+	var total quipu.Decimal
+	for n, lastIndex := 0, -1; cells != ""; n++ {
+		cell, rest, ok := store.CutCell(cells)
+		if !ok || int(cell.Index) <= lastIndex || n == store.MaxCells {
+			return errMalformedItem
+		}
+		total, _ = total.Add(cell.Value) // may wrap around and back, if some cells are negative
+		cells, lastIndex = rest, int(cell.Index)
+	}
+	if total != sum {
+		return fmt.Errorf("%w: a field is %v, but its cells add up to %v", ErrInconsistent, sum, total)
+	}
+	return nil
+}
