@@ -23,10 +23,15 @@ import (
 
 // month measures the CPU time and disk space per event, and the time of reports. Each case restarts its server after
 // the first events, because a new node knows that it has no stored IDs or rollups, and never looks for them.
-func month(b *h.Build) {
-	const calls = 500_000
-	b.Case("server=quipu", func() h.Metrics { return monthOfCalls(calls).onQuipu(b) })
-	b.Reference("server=postgres", func() h.Metrics { return monthOfCalls(calls).onPostgres() })
+func month(b *h.Build) { compareMonth(b, 500_000) }
+
+// busyMonth is like month, with eight times as many events for the same customers.
+func busyMonth(b *h.Build) { compareMonth(b, 4_000_000) }
+
+func compareMonth(b *h.Build, calls int) {
+	load := func() monthLoad { return monthOfCalls(calls, 100_000) }
+	b.Case("server=quipu", func() h.Metrics { return load().onQuipu(b) })
+	b.Reference("server=postgres", func() h.Metrics { return load().onPostgres() })
 }
 
 const billedDays = 31
@@ -49,9 +54,9 @@ func randomCustomers(rng *rand.Rand, count int) []string {
 
 // monthOfCalls returns 31 days of an API company, in order of time. Each call has two events. Most of the
 // customers are rarely active.
-func monthOfCalls(calls int) monthLoad {
+func monthOfCalls(calls, customerCount int) monthLoad {
 	rng := rand.New(rand.NewPCG(1, 1))
-	customers := randomCustomers(rng, h.Size(calls/5))
+	customers := randomCustomers(rng, h.Size(customerCount))
 	callers := slices.Clone(customers)
 	for len(callers) < h.Size(calls) {
 		callers = append(callers, customers[int(float64(len(customers))*math.Pow(rng.Float64(), 3))])

@@ -20,7 +20,8 @@ func move(b *h.Build) {
 			loads := make(map[string]monthLoad)
 			for i := range tenants {
 				// The sizes differ, so that verification can tell the tenants apart.
-				loads[fmt.Sprint("tenant-", i)] = monthOfCalls(calls/tenants + i)
+				size := calls/tenants + i
+				loads[fmt.Sprint("tenant-", i)] = monthOfCalls(size, size/5)
 			}
 			return measureMove(b, loads)
 		})
