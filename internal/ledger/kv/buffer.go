@@ -66,6 +66,13 @@ func (buf *Buffer) Add(key, value []byte) (pos uint32) {
 	return pos
 }
 
+// Reset empties the buffer, and keeps its first chunk for reuse.
+func (buf *Buffer) Reset() {
+	if len(buf.chunks) > 0 {
+		*buf = Buffer{chunks: [][]byte{buf.chunks[0][:0]}}
+	}
+}
+
 // Len returns the number of pairs that were added.
 func (buf *Buffer) Len() int { return buf.pairs }
 

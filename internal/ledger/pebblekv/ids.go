@@ -217,13 +217,13 @@ func (s *Storage) purgeIDs(ctx context.Context, r Retention) error {
 	opaque, uuids := r.expired()
 	if window := r.firstWindow(); window != s.purgedIDs.window { // lower after a rewind
 		s.updateStoredIDs(func(index *storedIDIndex) { index.dropBefore(window) })
-		if err := s.db.Excise(ctx, pebble.KeyRange(uuids)); err != nil {
+		if err := s.excise(ctx, uuids); err != nil {
 			return err
 		}
 		s.purgedIDs.window = window
 	}
 	if r.FirstGeneration > s.purgedIDs.generation {
-		if err := s.db.Excise(ctx, pebble.KeyRange(opaque)); err != nil {
+		if err := s.excise(ctx, opaque); err != nil {
 			return err
 		}
 		s.purgedIDs.generation = r.FirstGeneration
@@ -233,4 +233,9 @@ func (s *Storage) purgeIDs(ctx context.Context, r Retention) error {
 		return s.IndexIDs(r.LogTime)
 	}
 	return nil
+}
+
+func (s *Storage) excise(ctx context.Context, r kv.Range) error {
+	defer s.writes.Add(1)
+	return s.db.Excise(ctx, pebble.KeyRange(r))
 }

@@ -10,6 +10,7 @@ import (
 	"math"
 	"slices"
 	"strings"
+	"sync"
 	"sync/atomic"
 
 	"github.com/cockroachdb/pebble/v2"
@@ -75,7 +76,7 @@ type Storage struct {
 	opts Options
 	db   *pebble.DB
 
-	writes     atomic.Uint64                 // number of completed calls of Write
+	writes     atomic.Uint64                 // incremented after each change of the stored pairs
 	storedIDs  atomic.Pointer[storedIDIndex] // immutable; only Write, IndexIDs and PurgeIDs replace it
 	filtersFit atomic.Bool                   // see FiltersFit; as of Open or the last Write
 
@@ -197,8 +198,8 @@ func (s *Storage) GetSorted(keys *kv.Buffer, refs []kv.Ref, found func(tag, valu
 	return it.Error()
 }
 
-// keyView holds the values as of one checkpoint. In the rare case that another checkpoint has been
-// written since, it reads a key again. The fetch has then already loaded most of the blocks for that read.
+// keyView holds the values as of the fetch. In the rare case that the storage has changed
+// since, it reads a key again. The fetch has then already loaded most of the blocks for that read.
 type keyView struct {
 	storage      *Storage
 	writes       uint64 // Storage.writes before the fetch
@@ -214,14 +215,27 @@ func (v *keyView) Value(i int) ([]byte, error) {
 
 func (v *keyView) Close() {}
 
-// FetchRange implements kv.Storage. It loads the blocks of the first limit pairs into Pebble's block cache.
+// maxCopiedBytes limits the memory of a rangeView.
+const maxCopiedBytes = 1 << 20
+
+var pairBuffers = sync.Pool{New: func() any { return new(kv.Buffer) }}
+
+// FetchRange implements kv.Storage. It copies the first limit pairs. If they exceed maxCopiedBytes,
+// it only loads their blocks into Pebble's block cache.
 func (s *Storage) FetchRange(ctx context.Context, r kv.Range, limit int) (kv.RangeView, error) {
-	v := &rangeView{storage: s, part: r}
-	err := s.Scan(r, func(key, _ []byte) error {
+	v := &rangeView{storage: s, writes: s.writes.Load(), part: r, pairs: pairBuffers.Get().(*kv.Buffer)}
+	size := 0
+	err := s.Scan(r, func(key, value []byte) error {
 		if limit--; limit < 0 && !bytes.Equal(key, r.Start) {
 			v.next = bytes.Clone(key)
 			v.part.End = v.next
 			return kv.ErrStopScan
+		}
+		size += kv.PairBytes(key, value)
+		if size <= maxCopiedBytes {
+			v.pairs.Add(key, value)
+		} else {
+			v.releasePairs()
 		}
 		return nil
 	})
@@ -231,14 +245,28 @@ func (s *Storage) FetchRange(ctx context.Context, r kv.Range, limit int) (kv.Ran
 	return v, nil
 }
 
-// rangeView is live because each scan uses a new iterator.
+// rangeView holds the pairs as of the fetch. Like keyView, it reads them again if the storage has changed.
 type rangeView struct {
 	storage *Storage
+	writes  uint64 // Storage.writes before the fetch
 	part    kv.Range
-	next    []byte // nil if part extends to the end of the range
+	pairs   *kv.Buffer // a copy of part, or nil if it is too large
+	next    []byte     // nil if part extends to the end of the range
 }
 
 func (v *rangeView) Scan(visit func(key, value []byte) bool) (next []byte, err error) {
+	if v.pairs == nil || v.storage.writes.Load() != v.writes {
+		return v.scanStorage(visit)
+	}
+	for pos := range v.pairs.Positions() {
+		if !visit(v.pairs.At(pos)) {
+			return nil, nil
+		}
+	}
+	return v.next, nil
+}
+
+func (v *rangeView) scanStorage(visit func(key, value []byte) bool) (next []byte, err error) {
 	next = v.next
 	err = v.storage.Scan(v.part, func(key, value []byte) error {
 		if visit(key, value) {
@@ -250,7 +278,15 @@ func (v *rangeView) Scan(visit func(key, value []byte) bool) (next []byte, err e
 	return next, err
 }
 
-func (v *rangeView) Close() {}
+func (v *rangeView) Close() { v.releasePairs() }
+
+func (v *rangeView) releasePairs() {
+	if v.pairs != nil {
+		v.pairs.Reset()
+		pairBuffers.Put(v.pairs)
+		v.pairs = nil
+	}
+}
 
 // Scan calls fn with each key and value in span, until fn returns an error.
 func (s *Storage) Scan(span kv.Range, fn kv.VisitFunc) error {

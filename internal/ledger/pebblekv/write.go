@@ -44,6 +44,7 @@ func (s *Storage) Write(ctx context.Context, w *kv.WriteSet) error {
 // Delete deletes keys outside of a checkpoint. They must have been added in key order, and no write set may contain them.
 // It must not run concurrently with Compact.
 func (s *Storage) Delete(ctx context.Context, keys *kv.Buffer) error {
+	defer s.writes.Add(1)
 	return s.ingestTable(ctx, func(w *sstable.Writer) error {
 		for pos := range keys.Positions() {
 			key, _ := keys.At(pos)
