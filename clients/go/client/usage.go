@@ -65,19 +65,21 @@ func (q *UsageQuery) values() url.Values {
 // Usage returns a whole usage report, which it fetches in pages. The report is exact for its range, and never stale. If
 // the stored periods cannot give an exact answer, the error matches [quipu.ErrInvalid] and names the nearest valid bounds.
 func (c *Client) Usage(ctx context.Context, q UsageQuery) (quipu.Usage, error) {
-	rows, closed := []quipu.UsageRow{}, true
-	for query := q.values(); ; {
-		var page quipu.Usage
-		if err := c.do(ctx, get(c.tenantPath("usage"), query), nil, &page, "rows"); err != nil {
-			return quipu.Usage{}, err
-		}
-		closed = closed && page.Closed
-		if rows = append(rows, page.Rows...); page.Cursor == "" {
-			page.Rows, page.Closed = rows, closed
-			return page, nil
-		}
-		query.Set("cursor", page.Cursor)
+	pages, err := c.usagePages(ctx, &q)
+	if err != nil {
+		return quipu.Usage{}, err
 	}
+	rows := 0
+	for _, page := range pages {
+		rows += len(page.Rows)
+	}
+	report := pages[len(pages)-1]
+	report.Rows = make([]quipu.UsageRow, 0, rows)
+	for _, page := range pages {
+		report.Rows = append(report.Rows, page.Rows...)
+		report.Closed = report.Closed && page.Closed
+	}
+	return report, nil
 }
 
 // CloseUsage closes the tenant's history before a time, so that its reports no longer change. Events that are dated

@@ -44,17 +44,18 @@ func (r EventResult) Counted() bool { return r.Status == EventAccepted || r.Stat
 
 // Usage is a usage report. Its times have the UTC offset of the tenant's time zone.
 type Usage struct {
-	Tenant   string     `json:"tenant"`
-	Name     string     `json:"name"`
-	Kind     string     `json:"kind" enum:"counter,set"`
-	Step     string     `json:"step" enum:"minute,hour,day,week,month,year,total"`
-	TimeZone string     `json:"timeZone"`
-	From     time.Time  `json:"from" doc:"Start of the range."`
-	To       time.Time  `json:"to" doc:"Exclusive end of the range."`
-	Closed   bool       `json:"closed" doc:"Whether the whole range was closed before it was read, so that no event can change it."`
-	Rows     []UsageRow `json:"rows" doc:"Sorted by subject, period and labels, unless top is set. Periods without events are omitted."`
+	Tenant   string    `json:"tenant"`
+	Name     string    `json:"name"`
+	Kind     string    `json:"kind" enum:"counter,set"`
+	Step     string    `json:"step" enum:"minute,hour,day,week,month,year,total"`
+	TimeZone string    `json:"timeZone"`
+	From     time.Time `json:"from" doc:"Start of the range."`
+	To       time.Time `json:"to" doc:"Exclusive end of the range."`
+	Closed   bool      `json:"closed" doc:"Whether the whole range was closed before it was read, so that no event can change it."`
 	// Cursor is always empty in the result of Client.Usage.
 	Cursor string `json:"cursor,omitempty" doc:"Pass it to get the next page. It is absent on the last page."`
+	// Rows comes last, so that a client can request the next page before it decodes them.
+	Rows []UsageRow `json:"rows" doc:"Sorted by subject, period and labels, unless top is set. Periods without events are omitted."`
 }
 
 // UsageRow is the sum, or the number of distinct items, of one period, one subject and one combination of labels.

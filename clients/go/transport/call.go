@@ -73,6 +73,10 @@ type Entry struct {
 // Text receives a response of [Transport.Do] that is not JSON.
 type Text string
 
+// DecodeFunc receives the response of each successful attempt of [Transport.Do]. If it fails, the
+// response counts as malformed.
+type DecodeFunc func(payload []byte) error
+
 // Do sends a request that is safe to repeat. It encodes body, and decodes a successful response into response, unless they
 // are nil. The error is as for Entry.Err.
 func (t *Transport) Do(ctx context.Context, r Request, body, response any) (err error) {
@@ -86,9 +90,7 @@ func (t *Transport) Do(ctx context.Context, r Request, body, response any) (err 
 		if r.ResponseField != "" && !hasField(payload, r.ResponseField) {
 			return Malformed(payload)
 		}
-		if text, ok := response.(*Text); ok {
-			*text = Text(payload)
-		} else if response != nil && json.Unmarshal(payload, response) != nil {
+		if decodeResponse(payload, response) != nil {
 			return Malformed(payload)
 		}
 		return nil
@@ -100,6 +102,20 @@ func (t *Transport) Do(ctx context.Context, r Request, body, response any) (err 
 		return reply
 	})
 	return e.Err
+}
+
+func decodeResponse(payload []byte, response any) error {
+	switch response := response.(type) {
+	case nil:
+		return nil
+	case *Text:
+		*response = Text(payload)
+		return nil
+	case DecodeFunc:
+		return response(payload)
+	default:
+		return json.Unmarshal(payload, response)
+	}
 }
 
 func hasField(payload []byte, name string) bool {
