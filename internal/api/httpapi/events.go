@@ -1,6 +1,7 @@
 package httpapi
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -11,7 +12,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/go-json-experiment/json"
 	"github.com/go-json-experiment/json/jsontext"
 
 	"github.com/quipudb/quipu/clients/go/quipu"
@@ -26,6 +26,7 @@ type eventsJSON struct {
 	Events []eventJSON `json:"events" minItems:"1" maxItems:"10000"`
 }
 
+// eventJSON is the schema of an event. See eventDecoder.
 type eventJSON struct {
 	ID      string            `json:"id" doc:"Unique within the tenant and name. An event with a known ID is not counted again."`
 	Time    wire.NonEmpty     `json:"time,omitempty" format:"date-time" doc:"When the event occurred (default: the time of arrival)."`
@@ -43,56 +44,21 @@ type eventsResponseJSON struct {
 	Results    []quipu.EventResult `json:"results" doc:"One result per event, in order."`
 }
 
-func (j *eventJSON) toEvent() (e usage.Event, err error) {
-	e = usage.Event{ID: j.ID, Subject: string(j.Subject), Item: string(j.Item)}
-	if !quipu.IsValidName(e.ID) {
-		return e, quipu.Invalid("id", "must be 1 to %d bytes without control characters", quipu.MaxNameBytes)
-	}
-	if j.Time != "" {
-		t, err := usage.ParseTime(string(j.Time))
-		if err != nil {
-			return e, quipu.Invalid("time", "must be an RFC 3339 time such as 2026-03-01T09:00:00Z, not %.64q", j.Time)
-		}
-		e.Time = &t
-	}
-	if e.Subject != "" {
-		if err := usage.ValidateSubject(e.Subject); err != nil {
-			return e, err
-		}
-	}
-	if _, ok := j.Labels["subject"]; ok { // reports by subject would omit the event, and an erasure would miss it
-		return e, quipu.Invalid("labels", `must not have the name "subject": use the event's field subject`)
-	}
-	if len(j.Labels) > quipu.MaxNameBytes { // SeriesName would sort them first
-		return e, quipu.Invalid("labels", "has %d entries: the limit is %d", len(j.Labels), quipu.MaxNameBytes)
-	}
-	if e.Series, err = quipu.SeriesName(j.Name, j.Labels); err != nil {
-		return e, err
-	}
-	switch {
-	case j.Value != nil && e.Item != "":
-		return e, quipu.Invalid("value", "is not allowed with item")
-	case e.Item != "":
-		return e, quipu.ValidateItem(e.Item)
-	case j.Value != nil:
-		e.Value = quipu.Decimal(*j.Value)
-	default:
-		e.Value = quipu.Int(1)
-	}
-	return e, nil
-}
-
 // ParseEvent decodes and validates one event, by the rules for the events of a request.
 func ParseEvent(data []byte) (quipu.Event, error) {
-	var j eventJSON
-	if err := unmarshal(data, &j); err != nil {
+	var decoder eventDecoder
+	if err := unmarshal(data, &decoder); err != nil {
 		return quipu.Event{}, err
 	}
-	e, err := j.toEvent()
+	e, err := decoder.event()
 	if err != nil {
 		return quipu.Event{}, err
 	}
-	event := quipu.Event{ID: e.ID, Name: j.Name, Labels: j.Labels, Subject: e.Subject, Value: (*quipu.Decimal)(j.Value), Item: e.Item}
+	f := &decoder.last
+	event := quipu.Event{ID: e.ID, Name: f.name, Labels: f.labelMap(), Subject: e.Subject, Item: e.Item}
+	if f.hasValue {
+		event.Value = new(e.Value)
+	}
 	if e.Time != nil {
 		event.Time = *e.Time
 	}
@@ -110,14 +76,14 @@ func (l *eventList) UnmarshalJSONFrom(d *jsontext.Decoder) error {
 	if d.PeekKind() != '[' {
 		return quipu.Invalid("events", "must be an array")
 	}
-	j := eventJSON{Labels: make(map[string]string)}
+	estimate := min(bytes.Count(d.UnreadBuffer(), []byte(`id"`)), limit.BatchOps) // each event has an ID
+	l.events = make([]usage.Event, 0, estimate)
+	decoder := eventDecoder{times: make([]time.Time, 0, estimate)}
 	return eachElement(d, "events", "entries", limit.BatchOps, func(i int) error {
-		clear(j.Labels)
-		j = eventJSON{Labels: j.Labels}
-		if err := json.UnmarshalDecode(d, &j); err != nil {
+		if err := decoder.UnmarshalJSONFrom(d); err != nil {
 			return err
 		}
-		event, err := j.toEvent()
+		event, err := decoder.event()
 		if err != nil {
 			return elementError(err, "events/", "event", i)
 		}
@@ -190,7 +156,11 @@ func (a usageAPI) handlePostEvents(w http.ResponseWriter, r *http.Request) error
 			a.rejected.record(op.Tenant, events[i].Series, response.Results[i])
 		}
 	}
-	return writeJSON(w, r, response)
+	encoded, err := encodeEventsResponse(response, wantsQuotedInts(r))
+	if err != nil {
+		return err
+	}
+	return writeRawJSON(w, http.StatusOK, encoded)
 }
 
 func (a usageAPI) rejectionDetail(status usage.Status) string {

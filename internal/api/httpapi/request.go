@@ -399,9 +399,13 @@ func newEncodeOptions(quoted bool) json.Options {
 func writeJSON(w http.ResponseWriter, r *http.Request, v any) error {
 	body, err := json.Marshal(v, encodeOptions[wantsQuotedInts(r)])
 	if err != nil {
-		return &quipu.Error{Code: quipu.CodeUnknown, Message: "cannot encode the response", Cause: err}
+		return encodeError(err)
 	}
 	return writeRawJSON(w, http.StatusOK, append(body, '\n'))
+}
+
+func encodeError(err error) error {
+	return &quipu.Error{Code: quipu.CodeUnknown, Message: "cannot encode the response", Cause: err}
 }
 
 // writeRawJSON responds with an encoded body. It returns nil, because a handler cannot report a failed write.

@@ -138,9 +138,12 @@ func (a usageAPI) handleUsage(w http.ResponseWriter, r *http.Request) error {
 			w.Header().Set("X-Content-Type-Options", "nosniff")
 			_ = usage.WriteCSV(w, report, query.By) // fails only if the connection does
 			return nil
-		default:
-			return writeJSON(w, r, report)
 		}
+		body, err := encodeUsage(*report, wantsQuotedInts(r))
+		if err != nil {
+			return err
+		}
+		return writeRawJSON(w, http.StatusOK, body)
 	})
 }
 
