@@ -29,7 +29,7 @@ const (
 	// zoneNamePrefix, followed by the time zone's name, is a field whose value is unused.
 	zoneNamePrefix = "zone="
 	closedField    = "closed"   // Calendar.ClosedBefore in Unix milliseconds, or 0
-	erasuresField  = "erasures" // the number of erasures that have begun
+	erasuresField  = "erasures" // 1 once an erasure has begun
 )
 
 // zones maps the hash of a zone's name to its *time.Location. The time zone database bounds its size.
@@ -86,7 +86,7 @@ func (c *Calendar) CloseOp(before time.Time) store.Op {
 // ErasureOp returns the operation that sets HasErasures, and makes the watches of earlier reads fail. It must be committed
 // with the watch.
 func (c *Calendar) ErasureOp() store.Op {
-	return calendarOp(store.KindAddField, c.Tenant, erasuresField, 1)
+	return c.SetOp(erasuresField, 1)
 }
 
 // GetOp returns the operation that reads a field of CalendarHash.

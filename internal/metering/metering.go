@@ -12,7 +12,7 @@
 //	o/      OTLP streams and points (package otlp)
 //	q/      quotas and reservations (package quota, which writes with calls instead of groups)
 //	s/      scrape markers (package scrape)
-//	u/      rollups of subjects (rollup.go)
+//	u/      rollups and packed sums of subjects (rollup.go, sums.go)
 //	x/      erasures of subjects (package usage)
 package metering
 
@@ -44,6 +44,9 @@ type Config struct {
 	HourlyRetention, DailyRetention time.Duration
 	// EventAge is the age beyond which an event is rejected.
 	EventAge time.Duration
+	// MonotonicLogTime is true if the store never sets log time back, so that a node can estimate it
+	// for longer.
+	MonotonicLogTime bool
 	// OTLP configures package otlp.
 	OTLP OTLPConfig
 }

@@ -18,6 +18,7 @@ const (
 	// RollupPrefix starts the name of a rollup that covers all events of its series, with or without a subject.
 	RollupPrefix = naming.HiddenPrefix + "b/"
 	// SubjectRollupPrefix starts the name of a rollup that covers only the events of one subject.
+	// Such a rollup is a set. Counters have packed sums with this prefix instead; see SumsName.
 	SubjectRollupPrefix = naming.HiddenPrefix + "u/"
 )
 
@@ -37,15 +38,11 @@ type Rollup struct {
 	Labels string
 }
 
-// RollupSteps returns the steps for which rollups are stored, from shortest to longest. A counter's month is stored only
-// per subject, where it spares a ranking of all subjects from reading each day. Minutes are not among
-// these steps, because few series have them; see MinuteSeries.
-func RollupSteps(kind store.NameKind, perSubject bool) []Step {
-	switch {
-	case kind == store.KindItems:
+// RollupSteps returns the steps for which rollups are stored, from shortest to longest.
+// Minutes are not among these steps, because few series have them; see MinuteSeries.
+func RollupSteps(kind store.NameKind) []Step {
+	if kind == store.KindItems {
 		return rollupSteps[1:]
-	case perSubject:
-		return rollupSteps
 	}
 	return rollupSteps[:2]
 }
@@ -71,6 +68,17 @@ const (
 // The escapes preserve that order.
 var subjectEscaper, subjectUnescaper = strings.NewReplacer(" ", "!0", "!", "!1"), strings.NewReplacer("!0", " ", "!1", "!")
 
+func appendSubject(dst []byte, subject string) []byte {
+	return append(append(dst, subjectEscaper.Replace(subject)...), ' ')
+}
+
+func unescapeSubject(escaped string) string {
+	if !strings.Contains(escaped, "!") { // Replace would allocate
+		return escaped
+	}
+	return subjectUnescaper.Replace(escaped)
+}
+
 // KindPrefix returns the part of the rollup's name that precedes the step.
 func (b *Rollup) KindPrefix() string { return string(b.appendKindPrefix(nil)) }
 
@@ -81,7 +89,7 @@ func (b *Rollup) ParentPrefix() string {
 
 // SubjectPrefix returns the part of the rollup's name that precedes the start.
 func (b *Rollup) SubjectPrefix() string {
-	return b.ParentPrefix() + subjectEscaper.Replace(b.Subject) + " "
+	return string(appendSubject([]byte(b.ParentPrefix()), b.Subject))
 }
 
 // Name returns the rollup's hidden name.
@@ -100,7 +108,7 @@ func (b *Rollup) appendKindPrefix(dst []byte) []byte {
 // appendName appends the rollup's name, with the given results of formatStart instead of b.Parent and b.Start.
 func (b *Rollup) appendName(dst []byte, parent, start string) []byte {
 	dst = append(append(b.appendKindPrefix(dst), stepLetters[b.Step]), parent...)
-	dst = append(append(dst, subjectEscaper.Replace(b.Subject)...), ' ')
+	dst = appendSubject(dst, b.Subject)
 	return append(append(dst, start...), b.Labels...)
 }
 
@@ -132,10 +140,7 @@ func ParseRollup(name string) (b Rollup, ok bool) {
 	if kind <= 0 || step <= 0 || !parentOK || !startOK {
 		return Rollup{}, false
 	}
-	subject := head[letters+timeBytes:]
-	if strings.Contains(subject, "!") {
-		subject = subjectUnescaper.Replace(subject)
-	}
+	subject := unescapeSubject(head[letters+timeBytes:])
 	return Rollup{metric, store.NameKind(kind), Step(step), parent, start, subject, tail[timeBytes:]}, true
 }
 

@@ -17,10 +17,12 @@ type Tally struct {
 	cfg      *Config
 	ops      []store.Op
 	bytes    int
-	index    map[string]int      // by counter name, the position of its last add in ops
+	index    map[string]int      // by name, the position of its last add in ops, or its position in sums
 	items    map[[2]string]bool  // by set name and item
 	sets     map[string]struct{} // the rollups that are item sets
 	expiries []store.Op          // for each of sets; these operations must follow the items
+	sums     []*sumsUpdate
+	targets  map[targetsKey]*eventTargets
 
 	// These arrays are indexed by step, and describe the last update.
 	periods [Month + 1]period
@@ -33,9 +35,11 @@ type period struct {
 	formatted  string // start, as it appears in names
 }
 
+func (p *period) contains(t time.Time) bool { return !t.Before(p.start) && t.Before(p.end) }
+
 // moveTo makes p the period that contains at, and reports whether p has changed.
 func (p *period) moveTo(at time.Time, step Step, loc *time.Location) bool {
-	if !at.Before(p.start) && at.Before(p.end) {
+	if p.contains(at) {
 		return false
 	}
 	p.start, p.end = step.Period(at, loc)
@@ -45,14 +49,24 @@ func (p *period) moveTo(at time.Time, step Step, loc *time.Location) bool {
 
 // NewTally returns an empty tally. The operations must be committed with the calendar's watch.
 func NewTally(c *Calendar, cfg *Config) *Tally {
-	return &Tally{calendar: c, cfg: cfg, index: make(map[string]int), items: make(map[[2]string]bool), sets: make(map[string]struct{})}
+	return &Tally{
+		calendar: c, cfg: cfg, index: make(map[string]int), items: make(map[[2]string]bool),
+		sets: make(map[string]struct{}), targets: make(map[targetsKey]*eventTargets),
+	}
 }
 
 // Reserve allocates space for n counters. It must be called first.
 func (t *Tally) Reserve(n int) { t.ops, t.index = make([]store.Op, 0, n), make(map[string]int, n) }
 
 // Ops returns the operations. The tally must not be used afterwards.
-func (t *Tally) Ops() []store.Op { return append(t.ops, t.expiries...) }
+func (t *Tally) Ops() []store.Op {
+	for _, sums := range t.sums {
+		op := sums.cells.Op(store.KindAddCells, t.calendar.Tenant, sums.name)
+		op.Options.Expiry = sums.expiry
+		t.ops = append(t.ops, op)
+	}
+	return append(t.ops, t.expiries...)
+}
 
 // Bytes returns an upper bound on the encoded size of the operations. See store.MaxEncodedOpSize.
 func (t *Tally) Bytes() int { return t.bytes }
@@ -72,19 +86,21 @@ func (t *Tally) AddItem(name, item string) {
 	}
 }
 
-// AddHistory adds delta to the rollups of a series, whose name must be canonical. If subject is not empty, it also adds
-// delta to that subject's rollups. It does not change the series' total. at must not be in a closed period.
-func (t *Tally) AddHistory(series, subject string, at time.Time, delta quipu.Decimal) {
-	t.eachRollup(series, subject, store.KindCounter, at, func(name []byte, expiry *store.Options) {
+// AddHistory adds delta to the rollups of a series, whose name must be canonical. It does not change
+// the series' total. at must not be in a closed period.
+func (t *Tally) AddHistory(series string, at time.Time, delta quipu.Decimal) {
+	t.eachRollup(series, "", store.KindCounter, at, func(name []byte, expiry *store.Options) {
 		t.addToRollup(name, delta, expiry)
 	})
-	if reduced := MinuteSeries(series); reduced != "" {
-		t.addToMinute(reduced, at, delta)
-	}
+	t.addToMinute(MinuteSeries(series), at, delta)
 }
 
-// addToMinute adds delta to a minute rollup of a result of MinuteSeries. It must follow moveTo(at).
+// addToMinute adds delta to a minute rollup of a result of MinuteSeries, unless that is empty.
 func (t *Tally) addToMinute(series string, at time.Time, delta quipu.Decimal) {
+	if series == "" {
+		return
+	}
+	t.moveTo(at)
 	minute := &t.periods[Minute]
 	if minute.moveTo(at, Minute, t.calendar.Location) {
 		t.options[Minute] = keepUntil(minute.end.Add(limit.MinuteRetention))
@@ -98,13 +114,15 @@ func (t *Tally) addToMinute(series string, at time.Time, delta quipu.Decimal) {
 	t.addToRollup(t.name, delta, t.options[Minute])
 }
 
-func (t *Tally) addToRollup(name []byte, delta quipu.Decimal, expiry *store.Options) {
-	if i, ok := t.index[string(name)]; !ok || !t.merge(i, delta) {
-		t.appendAdd(string(name), delta, expiry)
+func (t *Tally) addToRollup(name []byte, delta quipu.Decimal, expiry *store.Options) (position int) {
+	if i, ok := t.index[string(name)]; ok && t.merge(i, delta) {
+		return i
 	}
+	return t.appendAdd(string(name), delta, expiry)
 }
 
-// AddItemHistory is like AddHistory for an item set.
+// AddItemHistory is like AddHistory for an item set. If subject is not empty, it also adds the item to
+// that subject's rollups.
 func (t *Tally) AddItemHistory(series, subject string, at time.Time, item string) {
 	t.eachRollup(series, subject, store.KindItems, at, func(name []byte, expiry *store.Options) {
 		set := string(name)
@@ -122,7 +140,7 @@ func (t *Tally) eachRollup(series, subject string, kind store.NameKind, at time.
 	metric, _, _ := strings.Cut(series, "{")
 	b := Rollup{Metric: metric, Kind: kind, Labels: series[len(metric):]}
 	updateSteps := func() {
-		for _, b.Step = range RollupSteps(kind, b.Subject != "") {
+		for _, b.Step = range RollupSteps(kind) {
 			t.name = b.appendName(t.name[:0], t.periods[b.Step.Parent()].formatted, t.periods[b.Step].formatted)
 			update(t.name, t.options[b.Step])
 		}
@@ -165,9 +183,11 @@ func keepUntil(t time.Time) *store.Options {
 	return &store.Options{Expiry: store.Expiry{Mode: store.ExpirySet, Absolute: true, Ms: ms}}
 }
 
-func (t *Tally) appendAdd(name string, delta quipu.Decimal, options *store.Options) {
-	t.index[name] = len(t.ops)
+func (t *Tally) appendAdd(name string, delta quipu.Decimal, options *store.Options) (position int) {
+	position = len(t.ops)
+	t.index[name] = position
 	t.append(&t.ops, store.Op{Kind: store.KindAdd, Name: name, Value: delta, Options: options})
+	return position
 }
 
 func (t *Tally) append(ops *[]store.Op, op store.Op) {

@@ -20,9 +20,9 @@ func TestTally(t *testing.T) {
 	for _, delta := range []quipu.Decimal{half, half, largest, half} {
 		tally.Add("total", delta)
 	}
-	tally.AddHistory(`c{a="b"}`, "", now, half)
-	tally.AddHistory(`c{a="b"}`, "ann", now.Add(30*time.Minute), quipu.Int(2)) // must not get the fraction
-	tally.AddHistory(`c{a="b"}`, "", now.Add(29*time.Minute), half)
+	tally.AddHistory(`c{a="b"}`, now, half)
+	tally.AddEvent(`c{a="b"}`, "ann", now.Add(30*time.Minute), quipu.Int(2)) // must not get the fraction
+	tally.AddHistory(`c{a="b"}`, now.Add(29*time.Minute), half)
 	for _, item := range []string{"x", "y", "x"} {
 		tally.AddItem("s", item)
 		tally.AddItemHistory("s", "", now, item)
@@ -32,6 +32,9 @@ func TestTally(t *testing.T) {
 	var got []string
 	for _, op := range tally.Ops() {
 		line := fmt.Sprint(op.Kind, " ", op.Tenant, " ", strings.TrimPrefix(op.Name, "\x01"), " ", op.Value, op.Member)
+		for field, cell := range store.Fields(&op) {
+			line += fmt.Sprint(" ", field, cell)
+		}
 		if op.Options != nil && op.Options.Expiry.Absolute {
 			line += time.UnixMilli(op.Options.Expiry.Ms).UTC().Format(" until 01-02T15:04")
 		}
@@ -45,12 +48,12 @@ func TestTally(t *testing.T) {
 		"addItem t months 01772303400 1775154600 1775845800",
 		`add t b/c{ch20260228183000 20260301113000{a="b"} 1` + hours,
 		`add t b/c{cd20260228183000 20260228183000{a="b"} 3` + days,
+		`add t c{a="b"} 2`,
 		`add t b/c{ch20260228183000 20260301123000{a="b"} 2` + hours,
-		`add t u/c{ch20260228183000ann 20260301123000{a="b"} 2` + hours,
-		`add t u/c{cd20260228183000ann 20260228183000{a="b"} 2` + days,
-		`add t u/c{cm20260228183000ann 20260228183000{a="b"} 2` + days,
 		"addItem t s 0x", "addItem t " + daySet + " 0x", "addItem t " + monthSet + " 0x",
 		"addItem t s 0y", "addItem t " + daySet + " 0y", "addItem t " + monthSet + " 0y",
+		`addCells t u/c{ch20260228183000 1 ann {a="b"}{1080 2}` + hours,
+		`addCells t u/c{cd20260228183000 1 ann {a="b"}{0 2}` + days,
 		"expire t " + daySet + " 0" + days, "expire t " + monthSet + " 0" + days,
 	}
 	if !slices.Equal(got, want) || bytes != 0 {

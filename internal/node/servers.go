@@ -24,12 +24,14 @@ func (n *Node) respConfig() respapi.Config {
 }
 
 func (n *Node) httpConfig() httpapi.Config {
+	metering := n.cfg.Metering
+	metering.MonotonicLogTime = n.cfg.Database != nil // a table store has no clock reset
 	return httpapi.Config{
 		Auth: n.guard, AllowedHosts: n.cfg.allowedHosts(), AllowFlush: n.allowFlush.Load,
 		Backend: n.pool, Ready: n.Ready, Status: n.status,
 		Cluster: clusterAdmin{n.store, n.backupRecord(), n.leases}, ClusterID: n.store.info().Cluster,
 		Metrics: n.metrics.handler(), Dashboard: dashboard.Handler(), Observe: n.metrics.observeRequest, TLS: n.tls,
-		Limits: &n.limits, Memory: n.memory, Metering: n.cfg.Metering, ReadOnly: n.cfg.ReadOnly,
+		Limits: &n.limits, Memory: n.memory, Metering: metering, ReadOnly: n.cfg.ReadOnly,
 		Deadline: n.cfg.Deadline, RequestIDRetention: n.cfg.RequestIDRetention, Logger: n.logger,
 	}
 }

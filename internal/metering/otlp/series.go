@@ -187,7 +187,7 @@ func (b *batch) addIncrements(p *point) Outcome {
 		s.value, _ = s.value.Add(increment)
 		b.tally.Add(s.name, increment)
 		if hasHistory(i) && increment.Sign() != 0 {
-			b.tally.AddHistory(s.name, "", at, increment)
+			b.tally.AddHistory(s.name, at, increment)
 		}
 	}
 	return Accepted

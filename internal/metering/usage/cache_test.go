@@ -75,3 +75,34 @@ func TestCachedDeadlineOfDeletedTenant(t *testing.T) {
 	f.cfg.EventAge = 80 * day
 	f.expect("too-old", event)
 }
+
+func TestCacheLifetime(t *testing.T) {
+	const pause = 50 * time.Second
+	for name, tc := range map[string]struct {
+		monotonic       bool
+		start           string
+		uptime, logTime time.Duration
+		cached          bool
+		hour            string
+	}{
+		"log time can be set back": {false, "11:30:00", pause, pause, false, "11"},
+		"within a minute":          {true, "11:30:00", pause, pause, true, "11"},
+		"after a minute":           {true, "11:30:00", 2 * pause, 2 * pause, false, "11"},
+		"estimate is ahead":        {true, "23:59:30", pause, 0, false, "23"},
+		"estimate is behind":       {true, "11:59:05", pause, pause + maxCachedLag, false, "12"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			f := newFixture(t, "UTC", "2026-03-10T"+tc.start+"Z")
+			f.cfg.MonotonicLogTime = tc.monotonic
+			f.acceptAll(add("1", "c", "1", nil))
+			f.uptime += tc.uptime
+			f.advance(tc.logTime)
+			f.rounds.Store(0)
+			f.acceptAll(add("2", "c", "2", nil).of("ann"))
+			if got := f.rounds.Load(); (got == 1) != tc.cached {
+				t.Errorf("got %d reads and commits, want the cache to be used: %t", got, tc.cached)
+			}
+			f.expectRows("name=c&subject=ann&step=hour", "2026-03-10T"+tc.hour+":00:00Z,2")
+		})
+	}
+}

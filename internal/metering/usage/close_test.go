@@ -96,3 +96,17 @@ func TestCloseWithFaults(t *testing.T) {
 		f.expect("closed", add("2", "c", "1", at("2026-02-20T00:00:00Z")))
 	}
 }
+
+// TestBilledEventWithExpiredID checks that a billed event is never rejected as if it were new.
+func TestBilledEventWithExpiredID(t *testing.T) {
+	f := newFixture(t, "UTC", noon)
+	closed := add("1", "c", "100", at("2026-03-08T12:00:00Z"))
+	erased := add("2", "c", "100", at("2026-03-10T11:00:00Z")).of("gone")
+	f.acceptAll(closed, erased)
+	f.mustClose("2026-03-10")
+	f.mustErase("gone")
+	f.advance(80 * day)
+	f.cfg.EventAge = 400 * day
+	f.expect("too-old too-old closed", closed, erased, add("3", "c", "1", at("2026-03-07T12:00:00Z")))
+	f.expectTotal("c", "200")
+}

@@ -22,6 +22,10 @@ func (d metricDay) deadlineName() string {
 	return deadlinePrefix + time.UnixMilli(d.start).UTC().Format(time.DateOnly) + "/" + d.metric
 }
 
+func (d metricDay) readOp(tenant string) store.Op {
+	return store.Op{Kind: store.KindGet, Tenant: tenant, Name: d.deadlineName()}
+}
+
 // keepUntil returns a time, in Unix milliseconds, at which the day is beyond every age limit.
 func (d metricDay) keepUntil() int64 { return d.end().Add(limit.MaxEventAge + day).UnixMilli() }
 

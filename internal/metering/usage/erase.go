@@ -3,12 +3,16 @@ package usage
 import (
 	"context"
 	"crypto/sha256"
+	"encoding/binary"
+	"encoding/hex"
 	"errors"
 	"fmt"
 	"math"
 	"slices"
 	"strings"
 	"time"
+
+	"github.com/cespare/xxhash/v2"
 
 	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/limit"
@@ -17,15 +21,20 @@ import (
 	"github.com/quipudb/quipu/internal/store"
 )
 
-// A subject can have more rollups than one commit can delete. Its erasure therefore has three steps:
+// A subject can have more history than one commit can delete. Its erasure therefore has three steps:
 //
 //  1. Set the subject's tombstone to inProgress. From then on, its events are rejected, and reports omit it.
-//  2. Delete its rollups. Each commit also records how far the search has come, so that a retry continues from there.
+//  2. Delete its history. Each commit also records how far the search has come, so that a retry continues from there.
 //  3. Set the tombstone to the current time. Events that are dated from then on count again.
 //
 // The commits of steps 2 and 3 watch the tombstone, so a slow request cannot delete what was counted after step 3.
+//
+// A group of events must fail if step 1 overtakes it, but a watch per subject would be slow. So step 1 also adds a mark,
+// which is a short hash of the subject, to marksName. One operation then requires all marks of a group to be absent. A mark
+// never expires, and subjects can share it. If it is present, the request reads and watches the tombstone instead.
 const (
 	tombstonePrefix = naming.HiddenPrefix + "x/"
+	marksName       = tombstonePrefix + "marks"
 	progressSuffix  = "/progress"
 	inProgress      = math.MaxInt64
 )
@@ -33,6 +42,19 @@ const (
 // tombstoneName returns the name of a counter that outlasts the erasure, and so must not contain the subject.
 func tombstoneName(subject string) string {
 	return fmt.Sprintf("%s%x", tombstonePrefix, sha256.Sum256([]byte(subject)))
+}
+
+// erasureMark returns 40 bits of the subject's hash, in hexadecimal. It is stored, so it must not change.
+func erasureMark(subject string) (mark [10]byte) {
+	var hash [8]byte
+	binary.BigEndian.PutUint64(hash[:], xxhash.Sum64String(subject))
+	hex.Encode(mark[:], hash[:len(mark)/2])
+	return mark
+}
+
+func markOp(kind store.Kind, tenant, subject string) store.Op {
+	mark := erasureMark(subject)
+	return store.Op{Kind: kind, Tenant: tenant, Name: marksName, Member: string(mark[:])}
 }
 
 // erasure is the content of a tombstone. It is zero for a subject that was never erased.
@@ -44,7 +66,16 @@ type erasure struct {
 // covers reports whether the erasure rejects an event with the given time.
 func (e erasure) covers(t time.Time) bool { return e.end != 0 && t.UnixMilli() < e.end }
 
-// readErasures returns the erasures of the given subjects, which may repeat or be empty.
+// watch returns a watch that fails unless the subject's tombstone is still e.
+func (e erasure) watch(tenant, subject string) store.Watch {
+	w := watchAbsent(tenant, tombstoneName(subject))
+	if e != (erasure{}) {
+		w.If = store.Precondition{Kind: store.IfRevision, Revision: e.revision}
+	}
+	return w
+}
+
+// readErasures returns an entry for each subject whose mark is present. The subjects may repeat or be empty.
 func readErasures(ctx context.Context, r store.Reader, c *metering.Calendar, subjects []string) (map[string]erasure, error) {
 	erasures := make(map[string]erasure)
 	if !c.HasErasures {
@@ -53,13 +84,27 @@ func readErasures(ctx context.Context, r store.Reader, c *metering.Calendar, sub
 	subjects = slices.Compact(slices.Sorted(slices.Values(subjects)))
 	reads := make([]store.Op, len(subjects))
 	for i, subject := range subjects {
-		reads[i] = store.Op{Kind: store.KindGet, Tenant: c.Tenant, Name: tombstoneName(subject)}
+		reads[i] = markOp(store.KindGetField, c.Tenant, subject)
 	}
-	results, err := metering.ReadAll(ctx, r, reads...)
-	for i, tombstone := range results {
-		if tombstone.Existed {
-			erasures[subjects[i]] = erasure{tombstone.Value.Floor(), tombstone.Revision}
+	marks, err := metering.ReadAll(ctx, r, reads...)
+	if err != nil {
+		return nil, err
+	}
+	var marked []string
+	reads = nil
+	for i, subject := range subjects {
+		if marks[i].MemberExisted {
+			marked = append(marked, subject)
+			reads = append(reads, store.Op{Kind: store.KindGet, Tenant: c.Tenant, Name: tombstoneName(subject)})
 		}
+	}
+	tombstones, err := metering.ReadAll(ctx, r, reads...)
+	for i, tombstone := range tombstones {
+		var e erasure
+		if tombstone.Existed {
+			e = erasure{tombstone.Value.Floor(), tombstone.Revision}
+		}
+		erasures[marked[i]] = e
 	}
 	return erasures, err
 }
@@ -89,6 +134,10 @@ type eraser struct {
 	backend                    metering.Backend
 	tenant, subject, tombstone string
 	revision                   uint64 // of the tombstone
+
+	deletes  []store.Op // not yet committed
+	position string     // the name up to which the history is deleted, or in deletes
+	listings int        // since the last commit
 }
 
 // begin starts the erasure unless it is in progress, and sets e.revision.
@@ -98,72 +147,128 @@ func (e *eraser) begin(ctx context.Context, cfg *metering.Config) error {
 		return err
 	}
 	erasures, err := readErasures(ctx, e.backend, c, []string{e.subject})
-	if earlier := erasures[e.subject]; err != nil || earlier.end == inProgress {
+	earlier := erasures[e.subject]
+	if err != nil || earlier.end == inProgress {
 		e.revision = earlier.revision
 		return err
 	}
-	ops := []store.Op{e.setTombstone(inProgress, store.Expiry{Mode: store.ExpiryRemove}), c.ErasureOp()}
-	results, err := commitWithCalendar(ctx, e.backend, c, ops)
+	ops := []store.Op{
+		e.setTombstone(inProgress, store.Expiry{Mode: store.ExpiryRemove}),
+		markOp(store.KindSetField, e.tenant, e.subject),
+	}
+	if !c.HasErasures { // a change of the calendar fails the groups of all subjects
+		ops = append(ops, c.ErasureOp())
+	}
+	results, err := commitWithCalendar(ctx, e.backend, c, ops, earlier.watch(e.tenant, e.subject))
 	if err == nil {
 		e.revision = results[0].Revision
 	}
 	return err
 }
 
-// run deletes the subject's rollups, and completes the erasure.
+// run deletes the subject's history, and completes the erasure.
 func (e *eraser) run(ctx context.Context) error {
-	const rollupsPerRead, deletesPerCommit, readsPerCommit = 100, 100, 100
+	const namesPerListing = 100
 	progress := e.tombstone + progressSuffix
-	req := store.ListRequest{Target: store.ListHiddenNames, Tenant: e.tenant, Prefix: metering.SubjectRollupPrefix, Limit: rollupsPerRead}
+	req := store.ListRequest{Target: store.ListHiddenNames, Tenant: e.tenant, Prefix: metering.SubjectRollupPrefix, Limit: namesPerListing}
+	e.position = req.Prefix
 	positions := store.ListRequest{Target: store.ListItems, Tenant: e.tenant, Name: progress}
 	err := metering.Scan(ctx, e.backend, positions, func(position *store.ListEntry) error {
-		req.After = naming.HiddenPrefix + position.Name
+		e.position = naming.HiddenPrefix + position.Name
 		return nil
 	})
-	var ops []store.Op
-	for reads := 1; err == nil; reads++ {
-		var page store.ListPage
-		if page, err = e.backend.List(ctx, req); err != nil {
-			break
+	if err != nil {
+		return err
+	}
+	for {
+		req.After = e.position
+		page, err := e.backend.List(ctx, req)
+		if err != nil {
+			return err
 		}
-		if ops, req.After = e.appendDeletes(ops, &page); !page.More {
+		// The erasure ends at the time of this listing, so no slow work may follow it.
+		if len(page.Entries) == 0 && !page.More {
 			// The tombstone must outlast every event that it can reject.
 			end := e.setTombstone(page.Now, store.Expiry{Mode: store.ExpirySet, Ms: (limit.MaxEventAge + day).Milliseconds()})
-			return e.commit(ctx, append(ops, e.op(store.KindDelete, progress), end))
+			return e.commit(ctx, e.op(store.KindDelete, progress), end)
 		}
-		if len(ops) >= deletesPerCommit || reads%readsPerCommit == 0 {
-			// A position that is cut to fit in an item is earlier, and therefore safe.
-			position, save := strings.TrimPrefix(req.After, naming.HiddenPrefix), e.op(store.KindAddItem, progress)
-			save.Member = strings.ToValidUTF8(position[:min(len(position), quipu.MaxNameBytes)], "")
-			err, ops = e.commit(ctx, append(ops, save)), nil
+		if err := e.erasePage(ctx, &page); err != nil {
+			return err
 		}
 	}
-	return err
 }
 
-// appendDeletes appends an operation for each of the subject's rollups in page. next is the name after which its next
-// rollup can be.
-func (e *eraser) appendDeletes(ops []store.Op, page *store.ListPage) (_ []store.Op, next string) {
-	next = page.After
+// erasePage erases the subject from the names in page, and moves e.position past them.
+func (e *eraser) erasePage(ctx context.Context, page *store.ListPage) error {
+	e.listings++
 	for _, entry := range page.Entries {
-		rollup, ok := metering.ParseRollup(entry.Name)
-		if !ok {
-			continue
+		if entry.Kind != store.KindSums {
+			e.eraseRollup(entry.Name)
+		} else if err := e.eraseFields(ctx, entry.Name); err != nil {
+			return err
 		}
-		if rollup.Subject == e.subject {
-			ops = append(ops, e.op(store.KindDelete, entry.Name))
-		} else if rollup.Subject > e.subject {
-			rollup.Parent = rollup.Parent.Add(time.Second)
-		}
-		rollup.Subject = e.subject
-		next = max(next, rollup.SubjectPrefix())
 	}
-	return ops, next
+	e.position = max(e.position, page.After)
+	return e.saveIfDue(ctx)
 }
 
-func (e *eraser) commit(ctx context.Context, ops []store.Op) error {
-	unchanged := store.Watch{Tenant: e.tenant, Name: e.tombstone, If: store.Precondition{Kind: store.IfRevision, Revision: e.revision}}
-	_, err := metering.Commit(ctx, e.backend, ops, unchanged)
+// eraseRollup deletes a rollup if it is the subject's, and skips to where the subject's next one can be.
+func (e *eraser) eraseRollup(name string) {
+	e.position = max(e.position, name)
+	rollup, ok := metering.ParseRollup(name)
+	if !ok {
+		return
+	}
+	if rollup.Subject == e.subject {
+		e.deletes = append(e.deletes, e.op(store.KindDelete, name))
+	} else if rollup.Subject > e.subject {
+		rollup.Parent = rollup.Parent.Add(time.Second)
+	}
+	rollup.Subject = e.subject
+	e.position = max(e.position, rollup.SubjectPrefix())
+}
+
+// eraseFields removes the subject's fields from packed sums.
+func (e *eraser) eraseFields(ctx context.Context, name string) error {
+	req := store.ListRequest{
+		Target: store.ListItems, Kind: store.KindSums, Tenant: e.tenant, Name: name,
+		Prefix: metering.FieldPrefix(e.subject),
+	}
+	err := metering.Scan(ctx, e.backend, req, func(field *store.ListEntry) error {
+		remove := e.op(store.KindRemoveField, name)
+		remove.Member = field.Name
+		e.deletes = append(e.deletes, remove)
+		return e.saveIfDue(ctx)
+	})
+	if err != nil {
+		return err
+	}
+	e.listings++
+	e.position = name
+	return e.saveIfDue(ctx)
+}
+
+// listingsPerSave is low enough for a request to save progress even if each listing waits for a database.
+const listingsPerSave = 16
+
+// saveIfDue commits e.deletes and e.position, if enough work was done since the last commit.
+func (e *eraser) saveIfDue(ctx context.Context) error {
+	const deletesPerSave = 100
+	if len(e.deletes) < deletesPerSave && e.listings < listingsPerSave {
+		return nil
+	}
+	// A position that is cut to fit in an item is earlier, and therefore safe.
+	position := strings.TrimPrefix(e.position, naming.HiddenPrefix)
+	save := e.op(store.KindAddItem, e.tombstone+progressSuffix)
+	save.Member = strings.ToValidUTF8(position[:min(len(position), quipu.MaxNameBytes)], "")
+	return e.commit(ctx, save)
+}
+
+// commit applies e.deletes and ops, unless the tombstone has changed.
+func (e *eraser) commit(ctx context.Context, ops ...store.Op) error {
+	unchanged := erasure{inProgress, e.revision}.watch(e.tenant, e.subject)
+	_, err := metering.Commit(ctx, e.backend, append(e.deletes, ops...), unchanged)
+	e.deletes, e.listings = nil, 0
 	return err
 }
 

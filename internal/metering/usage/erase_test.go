@@ -24,14 +24,20 @@ func (f *fixture) mustErase(subject string) {
 	}
 }
 
-// expectNoTrace checks that no hidden name contains text, and that no erasure has left its progress.
+// expectNoTrace checks that no hidden name or field of sums contains text, and that no erasure has left its progress.
 func (f *fixture) expectNoTrace(text string) {
 	f.t.Helper()
 	err := metering.Scan(f.t.Context(), f, store.ListRequest{Target: store.ListHiddenNames, Tenant: tenant}, func(e *store.ListEntry) error {
 		if strings.Contains(e.Name, text) || strings.HasSuffix(e.Name, progressSuffix) {
 			return fmt.Errorf("the name %q remains", e.Name)
 		}
-		return nil
+		fields := store.ListRequest{Target: store.ListItems, Kind: store.KindSums, Tenant: tenant, Name: e.Name}
+		return metering.Scan(f.t.Context(), f, fields, func(field *store.ListEntry) error {
+			if strings.Contains(field.Name, text) {
+				return fmt.Errorf("the field %q of %q remains", field.Name, e.Name)
+			}
+			return nil
+		})
 	})
 	if err != nil {
 		f.t.Error(err)
@@ -87,10 +93,15 @@ func TestErase(t *testing.T) {
 
 // TestEraseWithFaults fails each commit of an erasure in turn, before and after it is applied.
 func TestEraseWithFaults(t *testing.T) {
-	const n = 250
+	const n = 40
 	for _, fault := range []memstore.Fault{memstore.FailBefore, memstore.LoseResult} {
 		for commit := 0; ; commit++ {
 			f, _ := newErasureFixture(t, n)
+			var series []Event // more than one commit deletes
+			for i := range 120 {
+				series = append(series, add(fmt.Sprint(i), fmt.Sprintf(`d{k="%d"}`, i), "1", nil).of("gone"))
+			}
+			f.acceptAll(series...)
 			left := commit
 			f.beforeCommit = failAt(&left, fault)
 			err := f.erase("gone")
@@ -121,20 +132,21 @@ func TestEraseWithFaults(t *testing.T) {
 func TestEraseContinues(t *testing.T) {
 	f := newFixture(t, "UTC", noon)
 	f.acceptAll(add("x", "c", "1", nil).of("gone"))
-	// Another metric has many days, each of which takes two listings.
-	for d := range 70 {
-		rollup := metering.Rollup{Metric: "b", Kind: store.KindCounter, Step: metering.Hour, Parent: f.now().AddDate(0, 0, -d)}
+	// The sums of each day take one listing, and the sets of each month take two.
+	for d := range listingsPerSave + 2 {
+		f.acceptAll(add(fmt.Sprint(d), "a", "1", new(f.now().AddDate(0, 0, -d))).of("ann"))
+		rollup := metering.Rollup{Metric: "b", Kind: store.KindItems, Step: metering.Day, Parent: f.now().AddDate(0, -d, 0)}
 		var ops []store.Op
 		for i := range 201 {
 			rollup.Subject = []string{"a", "z"}[i%2] + fmt.Sprint(i)
-			ops = append(ops, store.Op{Kind: store.KindAdd, Tenant: tenant, Name: rollup.Name()})
+			ops = append(ops, store.Op{Kind: store.KindAddItem, Tenant: tenant, Name: rollup.Name(), Member: "x"})
 		}
 		if _, err := metering.Commit(t.Context(), f, ops); err != nil {
 			t.Fatal(err)
 		}
 	}
 	f.beforeList = func() error {
-		if f.listings.Load() > 105 {
+		if f.listings.Load() > listingsPerSave+1 {
 			return quipu.ErrDeadline
 		}
 		return nil
@@ -143,20 +155,102 @@ func TestEraseContinues(t *testing.T) {
 		t.Fatalf("got %v, want ErrUnknown", err)
 	}
 	f.expect("erased", add("during", "c", "1", nil).of("gone"))
-	f.listings.Store(0)
-	f.mustErase("gone")
+	for attempt := 1; ; attempt++ {
+		f.listings.Store(0)
+		if f.erase("gone") == nil {
+			break
+		}
+		if attempt == 10 {
+			t.Fatal("the erasure makes no progress")
+		}
+	}
 	f.beforeList = nil
 	f.expectNoTrace("gone")
 }
 
+// These subjects have the same mark.
+const twin, otherTwin = "user289149", "user1105001"
+
+func TestMarkCollision(t *testing.T) {
+	if erasureMark(twin) != erasureMark(otherTwin) {
+		t.Fatal("the stored form of marks has changed")
+	}
+	f := newFixture(t, "UTC", noon)
+	f.acceptAll(add("1", "c", "1", nil).of(twin), add("2", "c", "2", nil).of(otherTwin))
+	f.advance(time.Second)
+	f.mustErase(otherTwin)
+	f.expect("accepted erased", add("3", "c", "4", at(noon)).of(twin), add("4", "c", "8", at(noon)).of(otherTwin))
+	f.acceptAll(add("5", "c", "16", at(noon)).of(twin)) // from the cache
+	f.expectRows("name=c&by=subject&step=hour", noon+","+twin+",21")
+}
+
+// TestEraseBeforeCommitOfEvent erases a subject between the checks of its event and the commit.
 func TestEraseBeforeCommitOfEvent(t *testing.T) {
-	f, _ := newErasureFixture(t, 10)
+	for name, earlier := range map[string]string{"first": "", "unmarked": "other", "returning": twin, "collision": otherTwin} {
+		for _, cached := range []bool{false, true} {
+			t.Run(fmt.Sprintf("%s,cached=%t", name, cached), func(t *testing.T) {
+				f := newFixture(t, "UTC", noon)
+				if earlier != "" {
+					f.mustErase(earlier)
+				}
+				f.acceptAll(add("first", "c", "1", nil).of(twin))
+				if !cached {
+					f.recorder = f.newRecorder()
+				}
+				f.beforeCommit = f.once(func() {
+					f.advance(time.Second)
+					f.mustErase(twin)
+				})
+				f.expect("accepted erased", add("1", "c", "2", nil).of("ann"), add("2", "c", "4", at(noon)).of(twin))
+				f.expectNoTrace(twin)
+				f.expectTotal("c", "3")
+			})
+		}
+	}
+}
+
+// TestErasuresOfOtherSubjects erases another subject before every commit of a request.
+func TestErasuresOfOtherSubjects(t *testing.T) {
+	f := newFixture(t, "UTC", noon)
+	f.mustErase("returns")
+	f.acceptAll(add("first", "c", "1", nil))
+	commits := 0
+	f.beforeCommit = func() memstore.Fault {
+		commits++
+		if err := Erase(t.Context(), f.Pool, &f.cfg, tenant, fmt.Sprint("former", commits)); err != nil {
+			t.Error(err)
+		}
+		return memstore.NoFault
+	}
+	f.acceptAll(add("1", "c", "1", nil).of("ann"))
+	f.recorder = f.newRecorder()
+	f.acceptAll(add("2", "c", "1", nil).of("ann"), add("3", "c", "1", nil).of("returns"))
+	if commits != 2 {
+		t.Errorf("got %d commits for 2 requests", commits)
+	}
+}
+
+// TestConcurrentErasures lets two requests find no tombstone. If the slower one replaced that of the
+// faster one, the faster one would take the erasure for complete.
+func TestConcurrentErasures(t *testing.T) {
+	f, _ := newErasureFixture(t, 3)
+	f.mustErase("other")
+	faster := &eraser{backend: f, tenant: tenant, subject: "gone", tombstone: tombstoneName("gone")}
 	f.beforeCommit = f.once(func() {
-		f.advance(time.Second)
-		f.mustErase("gone")
+		if err := faster.begin(t.Context(), &f.cfg); err != nil {
+			t.Fatal(err)
+		}
 	})
-	f.expect("erased", add("slow", "c", "1", at(noon)).of("gone"))
-	f.expectNoTrace("gone")
+	f.beforeList = func() error { // the slower request has begun too
+		f.beforeList = nil
+		if err := faster.run(t.Context()); err != nil {
+			t.Error(err)
+		}
+		f.expectNoTrace("gone")
+		return nil
+	}
+	f.mustErase("gone")
+	f.expectOthers(3)
 }
 
 // TestDelayedErase stalls an erasure until another request has completed it, and the subject has a new event.

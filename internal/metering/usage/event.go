@@ -17,8 +17,9 @@
 //
 // # Closing and erasure
 //
-// Closing a period and erasing a subject both change the tenant's calendar. Each group of events has the calendar's watch,
-// so an event that was checked before such a change is checked again. Neither deletes records, so retries remain duplicates.
+// Each group of events watches the tenant's calendar, which closing a period changes. It also guards its subjects
+// against erasures; see erase.go. So an event that was checked before such a change is checked again. Neither deletes
+// records, so retries remain duplicates.
 package usage
 
 import (
@@ -73,21 +74,24 @@ func (e *Event) metric() string {
 	return metric
 }
 
+// recordName is in base64.
+type recordName [120 / 6]byte
+
 // recordField returns the name of the event's record: 120 bits of the SHA-256 of its metric and ID. Among a trillion
 // records, the chance of any collision is below one in a trillion.
-func (e *Event) recordField() string {
+func (e *Event) recordField() (field recordName) {
 	var buf [128]byte
 	text := append(buf[:0], e.metric()...)
 	text = append(text, 0)
 	sum := sha256.Sum256(append(text, e.ID...))
-	return base64.RawURLEncoding.EncodeToString(sum[:120/8])
+	base64.RawURLEncoding.Encode(field[:], sum[:120/8])
+	return field
 }
 
 // addTo adds the event to its total, and to its history at the given time.
 func (e *Event) addTo(tally *metering.Tally, at time.Time) {
 	if e.Item == "" {
-		tally.Add(e.Series, e.Value)
-		tally.AddHistory(e.Series, e.Subject, at, e.Value)
+		tally.AddEvent(e.Series, e.Subject, at, e.Value)
 	} else {
 		tally.AddItem(e.Series, e.Item)
 		tally.AddItemHistory(e.Series, e.Subject, at, e.Item)
@@ -111,6 +115,14 @@ func (e *Event) checksum() int64 {
 	return cmp.Or(int64(xxhash.Sum64(b)), 1) // 0 is the value of an absent field
 }
 
+// retryStatus returns the status of an event whose record exists, and has the given checksum.
+func (e *Event) retryStatus(checksum int64) Status {
+	if checksum == e.checksum() {
+		return Duplicate
+	}
+	return Conflict
+}
+
 // Status is the result of one event. Only an event with the status Accepted has changed anything.
 type Status uint8
 
@@ -127,7 +139,7 @@ const (
 	Closed       // dated before the tenant's closing time
 	Erased       // dated before the end of its subject's erasure
 	WrongKind    // a value for a name that is not a counter, or an item for a name that is not a set
-	Overflow     // the total or a rollup would overflow
+	Overflow     // the total or the history would overflow
 	TooManyNames // the series is new, and the tenant has reached its limit of names
 )
 
@@ -152,4 +164,5 @@ func Rejections() []Status {
 // rejections maps the codes that concern only one event to their statuses.
 var rejections = map[quipu.Code]Status{
 	quipu.CodeWrongKind: WrongKind, quipu.CodeOverflow: Overflow, quipu.CodeTooManyNames: TooManyNames,
+	quipu.CodePrecondition: Conflict,
 }

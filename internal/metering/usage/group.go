@@ -13,19 +13,32 @@ import (
 // group is the atomic group that applies some events. Its operations are, in order:
 //
 //   - the guard;
-//   - for each event, one operation per ID hash, and one that extends the expiry of its deadline if that is new;
+//   - for each new deadline, one that extends its expiry;
+//   - if the tenant has erasures, one that requires the subjects' marks to be absent;
+//   - one per ID hash;
 //   - the expiry of the newest ID hash;
-//   - the updates of totals and rollups.
+//   - the updates of totals and history.
 type group struct {
 	events []int
-	// records has the position of each event's first operation. Events with the same metric and ID share their operations.
-	records   []int
-	idHashes  []string // see idList.names
+	// repeats maps each event that has the metric and ID of an earlier one to that event.
+	repeats   map[int]int
+	records   store.FieldList
+	marks     store.FieldList
+	watched   map[string]bool // the subjects whose tombstones have a watch
+	idHashes  []string        // see idList.names
+	firstIDOp int             // the position of the operation on idHashes[0]
 	deadlines map[metricDay]deadline
 	ops       []store.Op
 	watches   []store.Watch
 	bytes     int
 }
+
+// groupBytes is the size after which a group ends, so that it fits in every store and does not delay
+// other tenants. It is enough for typicalEvents with subjects, two ID hashes and erasures.
+const (
+	groupBytes    = limit.BatchBytes * 5 / 4
+	typicalEvents = 1000
+)
 
 // guardOps is the length of the guard, which makes a group fail from a given log time on. It sets a counter that expires
 // at that time, and then requires the counter to exist.
@@ -33,41 +46,42 @@ const guardOps = 2
 
 var ifFieldAbsent = &store.Options{If: store.Precondition{Kind: store.IfItemAbsent}}
 
-// newGroup returns a group for the first events. It ends after limit.BatchBytes, so that it fits in every store and
-// does not delay other tenants.
+// newGroup returns a group for the first events.
 func (r *request) newGroup(events []int) *group {
-	// These estimates only save allocations.
-	const eventsPerGroup, countersPerEvent, sharedOps = 400, 3, 4
-	expected := min(len(events), eventsPerGroup)
-	g := &group{idHashes: r.ids.names(), deadlines: make(map[metricDay]deadline)}
-	g.ops = make([]store.Op, guardOps, expected*(len(g.idHashes)+countersPerEvent)+2*sharedOps)
+	const typicalOps, typicalTallyOps = 12, 6 // these estimates only save allocations
+	g := &group{
+		idHashes: r.ids.names(), ops: make([]store.Op, guardOps, typicalOps),
+		repeats: make(map[int]int), watched: make(map[string]bool), deadlines: make(map[metricDay]deadline),
+	}
 	tally := metering.NewTally(r.calendar, r.cfg)
-	tally.Reserve(expected*countersPerEvent + sharedOps)
-	positions := make(map[string]int, expected) // by field
+	tally.Reserve(typicalTallyOps)
+	firsts := make(map[recordName]int, min(len(events), typicalEvents))
 
 	g.watch(r.calendar.Watch())
-	for _, i := range events {
+	for n, i := range events {
+		g.events = events[:n+1]
 		e := &r.events[i]
 		field := e.recordField()
-		position, repeated := positions[field]
-		if !repeated {
-			position = len(g.ops)
-			positions[field] = position
-			r.addRecord(g, field, e.checksum())
-			r.useDeadline(g, r.dayOf(e))
-			if r.cachedUntil != 0 && r.calendar.HasErasures && e.Subject != "" {
-				g.watch(watchAbsent(r.tenant, tombstoneName(e.Subject)))
-			}
-			e.addTo(tally, r.timeOf(e))
+		if first, repeated := firsts[field]; repeated {
+			g.repeats[i] = first
+			continue
 		}
-		g.records = append(g.records, position)
-		if g.bytes+tally.Bytes() >= limit.BatchBytes {
+		firsts[field] = i
+		g.records.Add(field[:], store.Cell{Value: quipu.Int(e.checksum())})
+		r.useDeadline(g, r.dayOf(e))
+		r.guardSubject(g, e.Subject)
+		e.addTo(tally, r.timeOf(e))
+		listBytes := len(g.idHashes)*g.records.Size(store.KindInsertFields) + g.marks.Size(store.KindRequireAbsent)
+		if g.bytes+listBytes+tally.Bytes() >= groupBytes {
 			break
 		}
 	}
 	r.setGuard(g)
+	if g.marks.Len() > 0 {
+		g.add(g.marks.Op(store.KindRequireAbsent, r.tenant, marksName))
+	}
+	r.addRecords(g)
 	r.addExpiry(g)
-	g.events = events[:len(g.records)]
 	g.ops = append(g.ops, tally.Ops()...)
 	g.bytes += tally.Bytes()
 	return g
@@ -83,10 +97,41 @@ func (g *group) watch(w store.Watch) {
 	g.bytes += store.MaxEncodedGroupSize(&store.Group{Watches: []store.Watch{w}})
 }
 
-// addRecord makes g create a record, which must be absent from all ID hashes.
-func (r *request) addRecord(g *group, field string, content int64) {
+// guardSubject makes g fail if an erasure of the subject has begun that r.view does not know.
+func (r *request) guardSubject(g *group, subject string) {
+	if subject == "" || !r.calendar.HasErasures { // the first erasure changes the calendar
+		return
+	}
+	erasure, marked := r.erasures[subject]
+	if !marked {
+		mark := erasureMark(subject)
+		g.marks.Add(mark[:], store.Cell{})
+	} else if !g.watched[subject] {
+		g.watched[subject] = true
+		g.watch(erasure.watch(r.tenant, subject))
+	}
+}
+
+// addRecords makes g create its records, which must be absent from all ID hashes.
+func (r *request) addRecords(g *group) {
+	g.firstIDOp = len(g.ops)
+	if len(g.events) == 1 {
+		r.addSingleRecord(g, &r.events[g.events[0]])
+		return
+	}
+	g.add(g.records.Op(store.KindInsertFields, r.tenant, g.idHashes[0]))
+	for _, older := range g.idHashes[1:] {
+		g.add(g.records.Op(store.KindRequireAbsent, r.tenant, older))
+	}
+}
+
+// addSingleRecord uses operations that, unlike a list, report the record that rejects them. The results
+// of g are then enough to decide its event, whatever other requests do.
+func (r *request) addSingleRecord(g *group, e *Event) {
+	name := e.recordField()
+	field := string(name[:])
 	g.add(store.Op{
-		Kind: store.KindSetField, Tenant: r.tenant, Name: g.idHashes[0], Member: field, Value: quipu.Int(content),
+		Kind: store.KindSetField, Tenant: r.tenant, Name: g.idHashes[0], Member: field, Value: quipu.Int(e.checksum()),
 		Options: ifFieldAbsent,
 	})
 	for _, older := range g.idHashes[1:] {

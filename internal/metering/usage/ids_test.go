@@ -32,7 +32,7 @@ func (f *fixture) countHidden(prefix string) (n int) {
 
 func TestRecordFieldIsStable(t *testing.T) {
 	e := add("id", `c{k="v"}`, "1", nil)
-	if got, want := e.recordField(), "iZ0j8Zkyh0DJUMe8hXPv"; got != want {
+	if got, want := e.recordField(), "iZ0j8Zkyh0DJUMe8hXPv"; string(got[:]) != want {
 		t.Errorf("got %s, want %s", got, want)
 	}
 }
@@ -50,6 +50,7 @@ func TestRetryAfterRotation(t *testing.T) {
 		t.Fatalf("got %d hashes, want 2", got)
 	}
 	f.expect("duplicate duplicate", late, current)
+	f.expect("duplicate accepted", current, add("new", "c", "0", nil))
 	f.expect("conflict", add("current", "c", "4", new(f.now())))
 	f.expectTotal("c", "15")
 }

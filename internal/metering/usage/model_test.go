@@ -138,7 +138,7 @@ func checkRandomReport(f *fixture, rng *rand.Rand, events []rawEvent, randomTime
 	q := rawQuery{
 		name: pick(rng, "sum", "sum", "set"), step: pick(rng, "day", "week", "month", "year", "total"),
 		subject: pick(rng, "", pick(rng, modelSubjects...)), plans: pick(rng, nil, nil, []string{"pro"}, []string{"", "free"}),
-		by: pick(rng, nil, []string{"plan"}, []string{"*"}, []string{"subject"}, []string{"subject", "app"}),
+		by: pick(rng, nil, []string{"plan"}, []string{"*"}, []string{"subject"}, []string{"subject", "app"}, []string{"subject", "*"}),
 	}
 	if q.name == "sum" && rng.IntN(5) == 0 {
 		q.step = "hour"

@@ -227,7 +227,7 @@ func (q *Query) rollupSteps() []metering.Step {
 	if q.step == metering.Minute {
 		return []metering.Step{metering.Minute}
 	}
-	steps := slices.Clone(metering.RollupSteps(q.kind, q.perSubject()))
+	steps := slices.Clone(metering.RollupSteps(q.kind))
 	return slices.DeleteFunc(steps, func(s metering.Step) bool { return s > q.step })
 }
 

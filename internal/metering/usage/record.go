@@ -58,6 +58,7 @@ type view struct {
 	months    []metering.StoredMonth
 	hasMonths bool
 	deadlines map[metricDay]deadline
+	erasures  map[string]erasure // the result of readErasures; nil if the view is from the cache
 	// cachedUntil is 0 unless the view is from the cache. It is the log time, in Unix milliseconds, at which it is too old.
 	cachedUntil int64
 }
@@ -131,7 +132,7 @@ func (r *request) loadDeadlinesAndIDs(ctx context.Context) error {
 	days := slices.Collect(maps.Keys(r.deadlines))
 	reads := make([]store.Op, len(days))
 	for i, key := range days {
-		reads[i] = store.Op{Kind: store.KindGet, Tenant: r.tenant, Name: key.deadlineName()}
+		reads[i] = key.readOp(r.tenant)
 	}
 	results, err := metering.ReadAll(ctx, r.backend, append(reads, idListReads(r.calendar)...)...)
 	if err != nil {
@@ -146,30 +147,40 @@ func (r *request) loadDeadlinesAndIDs(ctx context.Context) error {
 
 // commitAll decides the pending events, one group at a time.
 //
+// The usual cause of a rejected group is a duplicate. So it looks up the records, and tries a second group without the
+// duplicates. If that fails too, or if there is another cause, each event gets its own group. The lookup only saves
+// work: the preconditions of a group prevent double counting.
+//
 // If a retry spent a commit on each group of duplicates, it would time out at the same place as the attempt before it.
-// So after the first duplicate, the records of all remaining events are looked up at once. A request without duplicates
-// does not pay for that read. The read only saves work: the preconditions of a group prevent double counting.
+// So the first lookup covers all remaining events.
 func (r *request) commitAll(ctx context.Context, pending []int) error {
-	isKnown := func(i int) bool { return r.statuses[i] == Duplicate || r.statuses[i] == Conflict }
-	lookedUp := false
+	var lookedUp, tryAgain bool
 	for len(pending) > 0 {
 		g := r.newGroup(pending)
-		if err := r.commit(ctx, g); err != nil {
+		results, failure := metering.Commit(ctx, r.backend, g.ops, g.watches...)
+		_, err := r.decide(g, results)
+		if err != nil {
 			return err
 		}
-		pending = pending[len(g.events):]
-		if !lookedUp && slices.ContainsFunc(g.events, isKnown) {
-			if err := r.decideRetries(ctx, pending); err != nil {
-				return err
-			}
-			pending = r.undecidedOf(pending)
+		tryAgain = !tryAgain && errors.Is(failure, quipu.ErrPrecondition)
+		switch {
+		case !tryAgain:
+			err = r.commitEach(ctx, r.undecidedOf(g.events))
+		case lookedUp:
+			err = r.decideRetries(ctx, r.undecidedOf(g.events))
+		default:
 			lookedUp = true
+			err = r.decideRetries(ctx, r.undecidedOf(pending))
 		}
+		if err != nil {
+			return err
+		}
+		pending = r.undecidedOf(pending)
 	}
 	return nil
 }
 
-// check decides those of the events that must not be committed because of their time.
+// check decides those of the events that must not be committed because of their time, and sets r.erasures.
 func (r *request) check(ctx context.Context, events []int) error {
 	rejected := make(map[int]Status) // by event
 	var subjects []string
@@ -185,6 +196,7 @@ func (r *request) check(ctx context.Context, events []int) error {
 	if err != nil {
 		return err
 	}
+	r.erasures = erasures
 	for _, i := range events {
 		switch e := &r.events[i]; {
 		case rejected[i] != undecided:
@@ -197,8 +209,13 @@ func (r *request) check(ctx context.Context, events []int) error {
 	return r.rejectUnlessRetries(ctx, rejected)
 }
 
-func (r *request) undecidedOf(events []int) []int {
-	return slices.DeleteFunc(slices.Clone(events), func(i int) bool { return r.statuses[i] != undecided })
+func (r *request) undecidedOf(events []int) (rest []int) {
+	for _, i := range events {
+		if r.statuses[i] == undecided {
+			rest = append(rest, i)
+		}
+	}
+	return rest
 }
 
 func (r *request) timeOf(e *Event) time.Time {
@@ -239,13 +256,31 @@ func (r *request) hasExpired(t time.Time) bool {
 }
 
 // rejectUnlessRetries gives each event its status from rejected, unless it has a record.
+//
+// Closed and Erased tell the sender that the event was never counted, so it may send it with another time. A missing
+// record proves that only until the deadline, which is therefore checked after the lookup.
 func (r *request) rejectUnlessRetries(ctx context.Context, rejected map[int]Status) error {
 	events := slices.Collect(maps.Keys(rejected))
 	if err := r.decideRetries(ctx, events); err != nil {
 		return err
 	}
+	var unproven []int
+	var reads []store.Op
 	for _, i := range r.undecidedOf(events) {
 		r.statuses[i] = rejected[i]
+		if rejected[i] == Closed || rejected[i] == Erased {
+			unproven = append(unproven, i)
+			reads = append(reads, r.dayOf(&r.events[i]).readOp(r.tenant))
+		}
+	}
+	results, err := metering.ReadAll(ctx, r.backend, reads...)
+	if err != nil {
+		return err
+	}
+	for j, i := range unproven {
+		if d := &results[j]; d.Existed && deadlineOf(d).hasPassed(time.UnixMilli(d.Now)) {
+			r.statuses[i] = PastDeadline
+		}
 	}
 	return nil
 }
@@ -257,7 +292,7 @@ func (r *request) decideRetries(ctx context.Context, events []int) error {
 	for _, i := range events {
 		field := r.events[i].recordField()
 		for _, name := range hashes {
-			reads = append(reads, store.Op{Kind: store.KindGetField, Tenant: r.tenant, Name: name, Member: field})
+			reads = append(reads, store.Op{Kind: store.KindGetField, Tenant: r.tenant, Name: name, Member: string(field[:])})
 		}
 	}
 	results, err := metering.ReadAll(ctx, r.backend, reads...)
@@ -273,12 +308,8 @@ func (r *request) decideRetries(ctx context.Context, events []int) error {
 // decideRetry decides an event if it has a record. results are those of operations on its field in the ID hashes.
 func (r *request) decideRetry(event int, results []store.Result) {
 	for i := range results {
-		switch results[i].Value.Floor() {
-		case 0: // the field is absent
-		case r.events[event].checksum():
-			r.statuses[event] = Duplicate
-		default:
-			r.statuses[event] = Conflict
+		if checksum := results[i].Value.Floor(); checksum != 0 {
+			r.statuses[event] = r.events[event].retryStatus(checksum)
 		}
 	}
 }
@@ -295,24 +326,6 @@ func retryIfOutdated(attempt func() error) error {
 		}
 	}
 	return &quipu.Error{Code: quipu.CodeBusy, Message: "other requests kept closing periods or erasing subjects; retry this one"}
-}
-
-// commit decides the events of g. The usual cause of a rejected group is a duplicate, so it tries a second group
-// without the duplicates. If that fails too, or if there is another cause, each event gets its own group.
-func (r *request) commit(ctx context.Context, g *group) error {
-	for retried := false; ; retried = true {
-		results, err := metering.Commit(ctx, r.backend, g.ops, g.watches...)
-		if _, err := r.decide(g, results); err != nil {
-			return err
-		}
-		rest := r.undecidedOf(g.events)
-		if len(rest) == 0 || retried || !errors.Is(err, quipu.ErrPrecondition) {
-			return r.commitEach(ctx, rest)
-		}
-		if g = r.newGroup(rest); len(g.events) < len(rest) { // with fewer events, a sum can need more bytes
-			return r.commitEach(ctx, rest)
-		}
-	}
 }
 
 // commitEach decides events with one group each.
@@ -349,30 +362,28 @@ func (r *request) commitEach(ctx context.Context, events []int) error {
 	return nil
 }
 
-// decide sets the statuses that follow from the results of g. If a total or rollup rejected the group, it returns the
-// status that is due to at least one of the events. An error concerns the whole request.
+// decide sets the statuses that follow from the results of g. If one of the events made the group fail, it returns
+// the status that this event gets unless it is a duplicate. An error concerns the whole request.
 func (r *request) decide(g *group, results []store.Result) (rejection Status, err error) {
 	var failure *quipu.Error
 	if !errors.As(metering.Failure(results), &failure) {
-		next := guardOps
-		for j, i := range g.events {
-			if position := g.records[j]; position < next {
-				r.decideRetry(i, results[position:][:1])
-			} else {
-				r.statuses[i], next = Accepted, position+1
-			}
+		for _, i := range g.events {
+			r.statuses[i] = Accepted
+		}
+		for i, first := range g.repeats {
+			r.statuses[i] = r.events[i].retryStatus(r.events[first].checksum())
 		}
 		return undecided, nil
 	}
-	rejection, ok := rejections[failure.Code]
-	switch {
-	case !ok && failure.Code != quipu.CodePrecondition:
-		return undecided, failure
-	case results[guardOps-1].Code == quipu.CodePrecondition:
+	if err := metering.Failure(results[:g.firstIDOp]); errors.Is(err, quipu.ErrPrecondition) {
 		return undecided, errOutdated
 	}
-	for j, i := range g.events {
-		r.decideRetry(i, results[g.records[j]:][:len(g.idHashes)])
+	rejection, ok := rejections[failure.Code]
+	if !ok {
+		return undecided, failure
+	}
+	if len(g.events) == 1 {
+		r.decideRetry(g.events[0], results[g.firstIDOp:][:len(g.idHashes)])
 	}
 	return rejection, nil
 }

@@ -211,6 +211,58 @@ func TestCommitsAreBounded(t *testing.T) {
 	}
 }
 
+// TestTypicalBatchIsOneGroup uses an old tenant, which has two ID hashes and an erasure.
+func TestTypicalBatchIsOneGroup(t *testing.T) {
+	f := newFixture(t, "UTC", noon)
+	f.mustErase("gone")
+	for i := range 3 {
+		f.advance(20 * day)
+		f.acceptAll(add(fmt.Sprint("old", i), "c", "1", nil))
+	}
+	events := make([]Event, typicalEvents)
+	for i := range events {
+		events[i] = add(fmt.Sprint(i), fmt.Sprintf(`c{plan="%d"}`, i%20), "1.5", nil).of(fmt.Sprint("customer", i))
+	}
+	f.rounds.Store(0)
+	f.acceptAll(events...)
+	if rounds, hashes := f.rounds.Load(), f.countHidden(idHashPrefix); rounds != 1 || hashes != 2 {
+		t.Errorf("got %d reads and commits with %d hashes, want 1 with 2", rounds, hashes)
+	}
+}
+
+// TestOvertakenBeforeEachCommit lets another sender record one more of the events before every commit.
+func TestOvertakenBeforeEachCommit(t *testing.T) {
+	f := newFixture(t, "UTC", noon)
+	f.acceptAll(add("first", "c", "0", nil))
+	events := make([]Event, 30)
+	for i := range events {
+		events[i] = add(fmt.Sprint(i), "c", "1", nil)
+	}
+	other, rest := NewRecorder(f.Pool, &f.cfg), events
+	f.beforeCommit = func() memstore.Fault {
+		if _, err := other.Record(t.Context(), tenant, rest[:1]); err != nil {
+			t.Error(err)
+		}
+		rest = rest[1:]
+		return memstore.NoFault
+	}
+	f.expect(repeat(Duplicate, 3)+" "+repeat(Accepted, 27), events...)
+	f.expectTotal("c", "30")
+}
+
+// TestRecordGoneBeforeLookup deletes the tenant after a duplicate has made a group fail.
+func TestRecordGoneBeforeLookup(t *testing.T) {
+	f := newFixture(t, "UTC", noon)
+	event := add("1", "c", "1", nil)
+	f.acceptAll(event)
+	f.beforeRead = func() {
+		f.beforeRead = nil
+		f.apply(store.Op{Kind: store.KindDropTenant, Tenant: tenant})
+	}
+	f.acceptAll(event, add("2", "c", "2", nil))
+	f.expectTotal("c", "3")
+}
+
 // slowBackend delays the response to each read and commit, so that seven of them fit in limit.Deadline.
 type slowBackend struct{ metering.Backend }
 
@@ -248,7 +300,7 @@ func TestRetriesMakeProgress(t *testing.T) {
 				}
 				events := make([]Event, limit.BatchOps)
 				for i := range events {
-					events[i] = add(fmt.Sprint(i), "c", "1", nil).of(fmt.Sprint("customer", i))
+					events[i] = add(fmt.Sprint(i), "c", "1", nil).of(fmt.Sprintf("%0*d", limit.SubjectBytes, i))
 				}
 				if attempts := retryWhileCounting(f, events); attempts < 3 {
 					t.Errorf("got %d attempts, want a request that times out repeatedly", attempts)

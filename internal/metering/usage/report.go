@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -29,7 +28,12 @@ type Reporter struct {
 
 // Estimates of memory use, in bytes.
 const (
-	pageBytes     = limit.ListPage * (naming.MaxHiddenBytes + quipu.MaxNameBytes) // of rollups, and of items
+	fieldBytes = store.MaxListFieldBytes + store.MaxSumBytes
+	// pageBytes covers a page of fields, or one of rollups and one of items.
+	pageBytes = limit.ListPage * max(fieldBytes, naming.MaxHiddenBytes+quipu.MaxNameBytes)
+	// mergeBytes covers the pages of all spans in a report of all subjects.
+	mergeBytes = 4 * limit.ListPage * naming.MaxHiddenBytes
+
 	rowBytes      = 768
 	labelBytes    = 160
 	rowTextFactor = 6 // per byte of a row's labels and subject
@@ -40,14 +44,14 @@ const (
 const listingsPerPage = 300
 
 // Report returns the rows that q selects, or one page of them. It includes every event that was acknowledged before the
-// call, but is not from a single point in time.
+// call, but is not from a single point in time. Rows can share their map of labels.
 //
 // It fails with quipu.CodeInvalid if the stored periods cannot give an exact answer for the range, with quipu.CodeTooLarge
 // beyond one of the limits for usage, and with quipu.CodeOverflow if a sum overflows. It never returns a partial row.
 func (r *Reporter) Report(ctx context.Context, q Query) (*quipu.Usage, error) {
 	b := &builder{
 		Reporter: r, reader: countingReader{Reader: r.Reader}, query: &q,
-		sums: make(map[string]*rowSum), matches: make(map[string]match),
+		sumIndex: make(map[string]int), matches: make(map[string]match),
 	}
 	err := b.plan(ctx)
 	if err == nil {
@@ -78,9 +82,13 @@ type builder struct {
 
 	rows []row
 	next string // the cursor of the next page
+	// lowestTop, if not nil, is the value that a row must exceed to be among the top rows.
+	lowestTop *quipu.Decimal
 
-	period row                // the current subject and period
-	sums   map[string]*rowSum // the rows of the current period, by labels
+	period   row            // the current subject and period
+	sums     []rowSum       // the rows of the current period
+	sumIndex map[string]int // by labels, a position in sums
+	parts    []part         // see sums.go
 
 	matches map[string]match // a cache, by the labels of a series
 
@@ -106,8 +114,9 @@ type row struct {
 
 // rowSum collects the rollups of a row.
 type rowSum struct {
-	value quipu.Decimal
-	sets  []string // their names, if they are sets
+	labels string
+	value  quipu.Decimal
+	sets   []string // their names, if they are sets
 }
 
 // plan determines the kind, the range and the spans.
@@ -177,16 +186,7 @@ func (b *builder) build(ctx context.Context) error {
 		return err
 	}
 	if b.query.allSubjects() {
-		if err := b.use(bufferedRollups * naming.MaxHiddenBytes); err != nil {
-			return err
-		}
-		if err := b.chooseSpans(ctx); err != nil {
-			return err
-		}
-	}
-	if b.query.perSubject() {
-		absent, err := metering.ReadOne(ctx, b.Reader, store.Op{Kind: store.KindStat, Tenant: b.Tenant, Name: tombstonePrefix})
-		if b.revision = absent.Revision; err != nil {
+		if err := b.use(mergeBytes); err != nil {
 			return err
 		}
 	}
@@ -208,24 +208,42 @@ func (b *builder) add(ctx context.Context, rollup *storedRollup) error {
 	if err != nil {
 		return err
 	}
-	if !m.ok || b.compareToCursor(m.labels) < 0 {
+	if !m.ok || b.compareToCursor(b.period.start, m.labels) < 0 {
 		return nil
 	}
-	s, size := b.sums[m.labels], 0
-	if s == nil {
-		s, size = new(rowSum), entryBytes+len(m.labels)
-		b.sums[m.labels] = s
+	s, err := b.addToRow(m.labels, rollup.value)
+	if err != nil || rollup.Kind != store.KindItems {
+		return err
 	}
+	s.sets = append(s.sets, rollup.name)
+	return b.useForPeriod(entryBytes + len(rollup.name))
+}
+
+// addToRow adds value to a row of the current period. The result is valid until the next call.
+func (b *builder) addToRow(labels string, value quipu.Decimal) (*rowSum, error) {
+	if i, ok := b.sumIndex[labels]; ok {
+		return &b.sums[i], addToSum(&b.sums[i].value, value, b.period.start)
+	}
+	i := len(b.sums)
+	b.sumIndex[labels] = i
+	b.sums = append(b.sums, rowSum{labels: labels, value: value})
+	return &b.sums[i], b.useForPeriod(entryBytes + len(labels))
+}
+
+// addToSum adds value to the sum of the period with the given start.
+func addToSum(sum *quipu.Decimal, value quipu.Decimal, start time.Time) error {
 	var ok bool
-	if s.value, ok = s.value.Add(rollup.value); !ok {
-		message := fmt.Sprintf("the sum for %s overflows; use a shorter step, or more labels in by", formatTime(b.period.start))
+	if *sum, ok = sum.Add(value); !ok {
+		message := fmt.Sprintf("the sum for %s overflows; use a shorter step, or more labels in by", formatTime(start))
 		return &quipu.Error{Code: quipu.CodeOverflow, Message: message}
 	}
-	if rollup.Kind == store.KindItems {
-		s.sets, size = append(s.sets, rollup.name), size+entryBytes+len(rollup.name)
-	}
-	b.sumBytes += size
-	return b.use(size)
+	return nil
+}
+
+// useForPeriod accounts for memory that endPeriod frees.
+func (b *builder) useForPeriod(bytes int) error {
+	b.sumBytes += bytes
+	return b.use(bytes)
 }
 
 // matchSeries caches Query.rowLabels. A series recurs in every period, and parsing its labels each time would take half
@@ -248,10 +266,13 @@ func (b *builder) matchSeries(labels string) (match, error) {
 	return m, b.use(size)
 }
 
-// compareToCursor compares the position of the row of the current period that has the given labels with the cursor.
-func (b *builder) compareToCursor(labels string) int {
+// compareToCursor compares the position of a row of the current subject with the cursor.
+func (b *builder) compareToCursor(start time.Time, labels string) int {
 	c := &b.query.cursor
-	return cmp.Or(cmp.Compare(b.period.subject, c.Subject), b.period.start.Compare(c.Start), cmp.Compare(labels, c.Labels))
+	if order := strings.Compare(b.period.subject, c.Subject); order != 0 {
+		return order
+	}
+	return cmp.Or(start.Compare(c.Start), strings.Compare(labels, c.Labels))
 }
 
 // startPeriod ends the current period, and starts the given one. If the page has done enough work, it ends the page.
@@ -260,7 +281,7 @@ func (b *builder) startPeriod(ctx context.Context, period row) error {
 		return err
 	}
 	b.period = period
-	if b.query.limit > 0 && b.reader.listings >= listingsPerPage && b.compareToCursor("") > 0 {
+	if b.query.limit > 0 && b.reader.listings >= listingsPerPage && b.compareToCursor(period.start, "") > 0 {
 		return b.endPage("")
 	}
 	return nil
@@ -277,12 +298,13 @@ func (b *builder) endPage(labels string) error {
 
 // endPeriod appends the rows of the current period.
 func (b *builder) endPeriod(ctx context.Context) (err error) {
-	for _, labels := range slices.Sorted(maps.Keys(b.sums)) {
+	slices.SortFunc(b.sums, func(x, y rowSum) int { return strings.Compare(x.labels, y.labels) })
+	for i := range b.sums {
+		s, r := &b.sums[i], b.period
 		if b.query.limit > 0 && len(b.rows) == b.query.limit {
-			return b.endPage(labels)
+			return b.endPage(s.labels)
 		}
-		s, r := b.sums[labels], b.period
-		if r.labels, r.value = labels, s.value; len(s.sets) > 1 {
+		if r.labels, r.value = s.labels, s.value; len(s.sets) > 1 {
 			count, err := b.countUnion(ctx, s)
 			if err != nil {
 				return err
@@ -293,7 +315,9 @@ func (b *builder) endPeriod(ctx context.Context) (err error) {
 			return err
 		}
 	}
+	clear(b.sumIndex)
 	clear(b.sums)
+	b.sums = b.sums[:0]
 	b.used, b.sumBytes = b.used-b.sumBytes, 0
 	return nil
 }
@@ -302,9 +326,16 @@ func (b *builder) appendRow(r *row) error {
 	if len(b.rows) == limit.UsageRows {
 		return tooLarge("the report has more than %d rows; set limit to get it in pages, or use quipu usage", limit.UsageRows)
 	}
+	if b.lowestTop != nil && r.value.Cmp(*b.lowestTop) <= 0 {
+		return nil
+	}
+	if len(b.rows) == cap(b.rows) {
+		b.rows = slices.Grow(b.rows, len(b.rows)) // append alone copies too often
+	}
 	b.rows = append(b.rows, *r)
 	if top := b.query.top; top > 0 && len(b.rows) == 4*top {
 		b.keepTop(2 * top) // the spare rows replace those of subjects that are being erased
+		b.lowestTop = new(b.rows[2*top-1].value)
 	}
 	return b.use(r.bytes())
 }
@@ -349,7 +380,7 @@ func (b *builder) countUnion(ctx context.Context, s *rowSum) (int64, error) {
 // omitErased removes the rows of each subject whose erasure overlapped the report, because they may be incomplete.
 func (b *builder) omitErased(ctx context.Context) error {
 	calendar, err := metering.ReadCalendar(ctx, b.Reader, b.Config, b.Tenant)
-	if err != nil {
+	if err != nil || !calendar.HasErasures {
 		return err
 	}
 	subjects := make([]string, len(b.rows))
@@ -375,10 +406,13 @@ func (b *builder) report() (*quipu.Usage, error) {
 		Rows: make([]quipu.UsageRow, len(b.rows)), Cursor: b.next,
 	}
 	names := make(map[string]struct{})
+	var labels map[string]string
 	for i, r := range b.rows {
-		labels := make(map[string]string)
-		for _, l := range parseLabels(r.labels) {
-			labels[l.Name], names[l.Name] = l.Value, struct{}{}
+		if i == 0 || r.labels != b.rows[i-1].labels {
+			labels = make(map[string]string)
+			for _, l := range parseLabels(r.labels) {
+				labels[l.Name], names[l.Name] = l.Value, struct{}{}
+			}
 		}
 		report.Rows[i] = quipu.UsageRow{
 			Start: expressible(r.start), End: expressible(r.end), Subject: r.subject, Labels: labels, Value: r.value,

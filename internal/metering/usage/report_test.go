@@ -133,7 +133,7 @@ func TestRetention(t *testing.T) {
 		t.Fatal(err)
 	}
 	tally := metering.NewTally(calendar, &f.cfg)
-	tally.AddHistory("c", "", *at("2015-05-17T10:05:00Z"), quipu.Int(8))
+	tally.AddHistory("c", *at("2015-05-17T10:05:00Z"), quipu.Int(8))
 	if _, err := metering.Commit(t.Context(), f, tally.Ops()); err != nil {
 		t.Fatal(err)
 	}

@@ -34,6 +34,8 @@ type fixture struct {
 	rounds atomic.Int64
 	// beforeCommit, if not nil, is called before each submission that has groups. It returns the fault to inject.
 	beforeCommit func() memstore.Fault
+	// beforeRead, if not nil, is called before each Read.
+	beforeRead func()
 	// beforeList, if not nil, is called before each listing. Its error makes the listing fail.
 	beforeList func() error
 	// listings and listed count the calls of List, and the entries that they returned.
@@ -96,6 +98,9 @@ func (f *fixture) Do(ctx context.Context, ops []store.Op, groups []store.Group, 
 // Read implements store.Reader.
 func (f *fixture) Read(ctx context.Context, ops []store.Op, results []store.Result) error {
 	f.rounds.Add(1)
+	if f.beforeRead != nil {
+		f.beforeRead()
+	}
 	return f.Pool.Read(ctx, ops, results)
 }
 

@@ -127,12 +127,12 @@ func (t *tally) addRequest(r *request) {
 		t.totals.Closed++
 		return
 	}
-	t.ops.AddHistory(names.requests, "", at, one)
+	t.ops.AddHistory(names.requests, at, one)
 	if isError {
-		t.ops.AddHistory(names.errors, "", at, one)
+		t.ops.AddHistory(names.errors, at, one)
 	}
 	if r.bytes > 0 {
-		t.ops.AddHistory(nameBytes, "", at, quipu.Int(r.bytes))
+		t.ops.AddHistory(nameBytes, at, quipu.Int(r.bytes))
 	}
 	if hasClient {
 		t.ops.AddItemHistory(nameClientSet, "", at, r.client)
