@@ -48,6 +48,10 @@ const (
 	slewDivisor = 100
 	// minStep is the smallest change of the wall clock that is reported as a step.
 	minStep = time.Second
+	// A comparison with the wall clock takes up to maxSamples samples to find one that is accurate to
+	// sampleTolerance.
+	maxSamples      = 5
+	sampleTolerance = 10 * time.Microsecond
 )
 
 func newClock(cfg *Config) *clock {
@@ -61,6 +65,11 @@ func newClock(cfg *Config) *clock {
 // lock acquires c.mu and updates the readings.
 func (c *clock) lock() {
 	c.mu.Lock()
+	c.update()
+}
+
+// update samples the machine's clocks, and returns the time since the previous sample.
+func (c *clock) update() time.Duration {
 	now := c.cfg.Now()
 	wall := now.Round(0).Add(c.cfg.ClockOffset()) // Round strips the monotonic reading
 	elapsed := max(now.Sub(c.started)-c.monotonic, 0)
@@ -82,6 +91,7 @@ func (c *clock) lock() {
 	c.correction -= slew
 	c.value = c.value.Add(elapsed + slew)
 	c.uptime += elapsed
+	return elapsed
 }
 
 // timestamp returns the clock's value in milliseconds since the Unix epoch.
@@ -100,9 +110,14 @@ func (c *clock) advanceTo(t time.Time) {
 	}
 }
 
-// syncTo is like advanceTo, but also marks the clock as synchronized.
-func (c *clock) syncTo(t time.Time) {
-	c.advanceTo(t)
+// syncTo is like advanceTo, but also marks the clock as synchronized. t was the right time at the
+// given uptime.
+func (c *clock) syncTo(t time.Time, uptime time.Duration) {
+	c.lock()
+	defer c.mu.Unlock()
+	if now := t.Add(c.uptime - uptime); now.After(c.value) {
+		c.value = now
+	}
 	c.synced.Store(true)
 }
 
@@ -148,7 +163,8 @@ func (c *clock) observePeer(from uint64, wall time.Time, timestamp int64, isLead
 
 // clockReading compares the clock with the wall clocks at one instant.
 type clockReading struct {
-	value time.Time
+	value  time.Time
+	uptime time.Duration
 	// synced is read together with the peers' clocks, so it is true if one of them has kept running.
 	synced bool
 	// local is this node's wall clock minus log time. voters holds the same for each voter whose clock
@@ -163,9 +179,18 @@ type clockReading struct {
 func (c *clock) read(self uint64, voters []uint64, rewind time.Duration) clockReading {
 	c.lock()
 	defer c.mu.Unlock()
+	// time.Now reads the wall clock and then the monotonic clock. If the thread is preempted in
+	// between, the wall clock seems to be behind, and the timekeeper would slow a correct clock.
+	// Such a pause cannot be longer than the time since the previous sample.
+	for range maxSamples {
+		if c.update() <= sampleTolerance {
+			break
+		}
+	}
 	logTime := c.value.Add(-rewind)
 	r := clockReading{
-		value: c.value, synced: c.synced.Load(), local: c.wall.Sub(logTime), steps: c.steps, lastStep: c.lastStep,
+		value: c.value, uptime: c.uptime, synced: c.synced.Load(), local: c.wall.Sub(logTime),
+		steps: c.steps, lastStep: c.lastStep,
 	}
 	if slices.Contains(voters, self) {
 		r.voters = append(r.voters, r.local)

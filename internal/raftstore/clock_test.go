@@ -98,6 +98,45 @@ func TestClockSteps(t *testing.T) {
 	}
 }
 
+// TestPreemptedTimekeeper pauses the timekeeper in each of its calls of time.Now in turn, between the
+// readings of the wall clock and the monotonic clock. Log time must not fall behind the wall clock.
+func TestPreemptedTimekeeper(t *testing.T) {
+	const pause = 40 * time.Millisecond
+	var machine fakeTime
+	cfg := testConfig(vfs.NewMem())
+	cfg.Background, cfg.Deterministic = noopRunner{}, true
+	machine.install(&cfg)
+	now, offset := cfg.Now, cfg.ClockOffset
+	var untilPause atomic.Int64 // in calls
+	cfg.Now = func() time.Time {
+		if untilPause.Add(-1) == 0 {
+			machine.awake.Add(int64(pause))
+		}
+		return now()
+	}
+	cfg.ClockOffset = func() time.Duration {
+		if untilPause.Load() == 0 {
+			return offset() - pause
+		}
+		return offset()
+	}
+	s := open(t, cfg)
+	defer s.Close()
+
+	for call, paused := int64(1), true; paused; call++ {
+		// After a downtime, one step both synchronizes the clock and starts a correction.
+		machine.offset.Add(int64(time.Hour))
+		s.clock.synced.Store(false)
+		untilPause.Store(call)
+		s.timekeeper.step()
+		paused = untilPause.Swap(-1) <= 0
+		machine.awake.Add(int64(timekeeperPeriod))
+		if lag := now().Add(offset()).UnixMilli() - s.clock.timestamp(); lag != 0 {
+			t.Errorf("pause in call %d: log time is %d ms behind the wall clock", call, lag)
+		}
+	}
+}
+
 // TestClockFollowsLeader checks how a running follower adjusts its clock to a peer's report. Each
 // duration is relative to true time.
 func TestClockFollowsLeader(t *testing.T) {
@@ -118,7 +157,7 @@ func TestClockFollowsLeader(t *testing.T) {
 		machine.install(&cfg)
 		machine.offset.Store(int64(test.localWall))
 		c, now := newClock(&cfg), cfg.Now().Round(0)
-		c.syncTo(now.Add(test.local))
+		c.syncTo(now.Add(test.local), 0 /* uptime */)
 		sent := now.Add(-test.delay)
 		c.observePeer(2, sent, sent.Add(test.reported).UnixMilli(), !test.fromFollower)
 		if got := time.UnixMilli(c.timestamp()).Sub(now).Round(time.Second); got != test.want {

@@ -133,7 +133,7 @@ func (k *timekeeper) slept(s *clockState) bool {
 
 // advance moves the leader's clock forward to the wall clocks, and notifies the followers.
 func (k *timekeeper) advance(s *clockState) {
-	k.clock.syncTo(s.value.Add(s.offset))
+	k.clock.syncTo(s.value.Add(s.offset), s.uptime)
 	k.schedule.leaderFound.Store(true)
 }
 
