@@ -80,6 +80,13 @@ func seedEntries(f *testing.F) {
 		f.Add(AppendEntry(nil, &Entry{Type: EntryBatch, Timestamp: 5, Sequence: 7, Batch: a}))
 	}
 	f.Add(AppendEntry(nil, &Entry{Type: EntryBatch, Batch: batchOf(largestOp, op(store.KindAdd, largestOp.Name, 1))}))
+	var list store.FieldList
+	list.Add([]byte("f"), store.Cell{Index: math.MaxUint16, Value: largest})
+	list.Add([]byte("g"), store.Cell{Value: smallest})
+	for _, kind := range []store.Kind{store.KindInsertFields, store.KindRequireAbsent, store.KindAddCells} {
+		o := list.Op(kind, quipu.DefaultTenant, "x")
+		f.Add(AppendEntry(nil, &Entry{Type: EntryBatch, Batch: batchOf(o, o)}))
+	}
 	calls := batchOf(callOp("input", "x"), effectsOp(quipu.CodeOK, op(store.KindAdd, "x", 1), itemOp(store.KindAddItem, "s", "i")))
 	f.Add(AppendEntry(nil, &Entry{Type: EntryBatch, Batch: calls, Evaluated: Position{4, 1, 7}}))
 	f.Add(AppendEntry(nil, &Entry{Type: EntryBegin, Node: "n", Member: Member{ID: 3, Peer: "a:1"}, KnownIncarnations: [][16]byte{{1}, {2}}}))

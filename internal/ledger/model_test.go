@@ -256,10 +256,11 @@ func (h *modelHarness) compare(l *Ledger) {
 		if h.rng.IntN(2) == 0 {
 			req.Prefix = []string{"n", "n1", "s", "x", "é", naming.HiddenPrefix + "n"}[h.rng.IntN(6)]
 		}
-		req.Kind = store.NameKind(h.rng.IntN(int(store.KindHash) + 1))
+		req.Kind = store.NameKind(h.rng.IntN(int(store.KindSums) + 1))
 		h.compareList(l, req)
 		req.Target = store.ListHiddenNames
 		h.compareList(l, req)
+		h.compareSums(l, tenant)
 		for _, name := range storetest.Names {
 			h.compareList(l, store.ListRequest{Target: store.ListItems, Tenant: tenant, Name: name, Limit: 2})
 			h.compareList(l, store.ListRequest{Target: store.ListItems, Tenant: tenant, Name: name, Kind: store.KindHash, Limit: 2})
@@ -287,6 +288,17 @@ func (h *modelHarness) compare(l *Ledger) {
 	h.compareList(l, store.ListRequest{Target: store.ListTenants, Limit: 3})
 	if got, want := retainedReceipts(l), h.model.Receipts(); !maps.Equal(got, want) {
 		h.t.Fatalf("request IDs\n got %+v\nwant %+v", got, want)
+	}
+}
+
+// compareSums compares the fields and cells of all packed sums in a tenant.
+func (h *modelHarness) compareSums(l *Ledger, tenant string) {
+	h.t.Helper()
+	for _, target := range []store.ListTarget{store.ListNames, store.ListHiddenNames} {
+		names := store.ListRequest{Target: target, Tenant: tenant, Kind: store.KindSums, Limit: 1000}
+		for _, e := range h.model.List(names).Entries {
+			h.compareList(l, store.ListRequest{Target: store.ListItems, Tenant: tenant, Name: e.Name, Kind: e.Kind, Limit: 2})
+		}
 	}
 }
 

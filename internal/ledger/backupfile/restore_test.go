@@ -97,6 +97,41 @@ func TestEqualSetIDs(t *testing.T) {
 	s.expect(add(b, "s", "y"), quipu.CodeOK, 3)
 }
 
+// TestEqualSetIDsWithLists merges the sums and the event IDs of two shards. What the ledger then learns
+// about one tenant's fields must not answer for the other's.
+func TestEqualSetIDsWithLists(t *testing.T) {
+	const n = 20 // enough lookups to pay for a scan, and few enough fields to stay cached
+	list := func(kind store.Kind, tenant, prefix string) store.Op {
+		var l store.FieldList
+		for i := range n {
+			l.Add(fmt.Append(nil, prefix, i), store.Cell{Index: 1, Value: quipu.Int(1)})
+		}
+		return l.Op(kind, tenant, kind.NameKind().String())
+	}
+	const insert, add, ok = store.KindInsertFields, store.KindAddCells, quipu.CodeOK
+	s := newTestStore(t, 2)
+	for _, tenant := range twoTenants() {
+		s.expect(list(insert, tenant, tenant), ok, n)
+		s.expect(list(add, tenant, tenant), ok, n)
+	}
+	s.move(1, RestoreOptions{})
+	for _, tenant := range twoTenants() {
+		size := int64(n)
+		for _, prefix := range []string{"x", "y", "z"} {
+			size += n
+			for _, op := range []store.Op{list(insert, tenant, prefix), list(add, tenant, prefix)} {
+				s.check(s.shardOf(tenant).Load(t.Context(), []store.Op{op})) // scans run during loads
+				s.expect(op, ok, size)
+			}
+			_, _, err := s.shardOf(tenant).Checkpoint(t.Context())
+			s.check(err)
+		}
+		s.expect(list(insert, tenant, tenant), quipu.CodePrecondition, size)
+		s.expect(list(add, tenant, tenant), ok, size)
+		s.expect(store.Op{Kind: store.KindGetField, Tenant: tenant, Name: "sums", Member: tenant + "0"}, ok, 2)
+	}
+}
+
 func TestDropAllIsNotRepeated(t *testing.T) {
 	dropAll := store.Op{Kind: store.KindDropAll, Options: &store.Options{ID: uuidAt(startMs)}}
 	s := newTestStore(t, embedded)

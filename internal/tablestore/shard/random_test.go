@@ -186,6 +186,12 @@ func (s *simulation) randomOp(kinds ...store.Kind) store.Op {
 		op.Value = quipu.Int(int64(1 + s.intn(9)))
 	case store.KindAddItem, store.KindRemoveItem, store.KindHasItem:
 		op.Name, op.Member = fmt.Sprint("s", s.intn(3)), fmt.Sprint(s.intn(10))
+	case store.KindAddCells, store.KindInsertFields:
+		var list store.FieldList
+		for range 1 + s.intn(3) {
+			list.Add(fmt.Append(nil, s.intn(100)), store.Cell{Index: uint16(s.intn(3)), Value: quipu.Int(1)})
+		}
+		return list.Op(op.Kind, op.Tenant, op.Kind.String())
 	}
 	return op
 }
@@ -208,6 +214,9 @@ func (s *simulation) randomBatch(ids *store.IDSource, earlier *[]store.Op) *stor
 			op = (*earlier)[s.intn(len(*earlier))] // a client's retry
 		}
 		ops = append(ops, op)
+	}
+	if s.intn(3) == 0 {
+		ops = append(ops, s.randomOp(store.KindAddCells, store.KindInsertFields))
 	}
 	return batchOf(ops...)
 }
@@ -264,8 +273,11 @@ func (s *simulation) read(o *Shard) {
 	op := s.randomOp(store.KindStat, store.KindHasItem)
 	if s.intn(2) == 0 {
 		req := store.ListRequest{Tenant: op.Tenant, Limit: limit.ListPage}
-		if op.Member != "" {
-			req.Target, req.Name = store.ListItems, op.Name
+		if s.intn(3) == 0 {
+			op = s.randomOp(store.KindAddCells, store.KindInsertFields)
+		}
+		if op.Kind != store.KindStat {
+			req.Target, req.Name, req.Kind = store.ListItems, op.Name, op.Kind.NameKind()
 		}
 		page, err := o.List(s.Context(), req)
 		if err != nil {

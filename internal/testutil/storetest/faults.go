@@ -113,7 +113,7 @@ func testFaults(t *testing.T, open Open) {
 					h.doAndCompare(addItem(name, "i"), addItem(name, "j"))
 				} else if k.Accepts(store.ArgField) {
 					h.doAndCompare(setField(name, "i", 5))
-				} else if k != store.KindAddItem {
+				} else if k != store.KindAddItem && !k.Accepts(store.ArgFieldList) {
 					h.doAndCompare(set(name, 5))
 				}
 				opWithID := sampleOp(k, name, withID(h.ids.Next()))

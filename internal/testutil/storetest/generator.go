@@ -33,7 +33,7 @@ type Generator struct {
 }
 
 // Tenants, Names and Items are the values that a Generator chooses from. It also uses the names n0 to
-// n59, with and without naming.HiddenPrefix.
+// n59, with and without naming.HiddenPrefix, and sumsName.
 var (
 	Tenants = []string{"default", "a", "_node", "b"}
 	Names   = []string{
@@ -60,7 +60,14 @@ func (g *Generator) Op() store.Op {
 	if rng.IntN(3) == 0 {
 		op.Name = fmt.Sprint(pick(rng, []string{"n", "n", "n", naming.HiddenPrefix + "n"}), rng.IntN(60))
 	}
-	switch n := rng.IntN(130); {
+	if rng.IntN(100) == 0 {
+		op.Name = sumsName
+	}
+	switch n := rng.IntN(155); {
+	case n >= 140:
+		op = g.addCellsOp(op.Tenant, op.Name)
+	case n >= 130:
+		op = g.hashListOp(op.Tenant, op.Name)
 	case n >= 122:
 		g.makeRename(&op)
 	case n >= 100:
@@ -116,6 +123,58 @@ func (g *Generator) makeFieldOp(op *store.Op) {
 	if rng.IntN(4) > 0 {
 		op.Name = pick(rng, hashNames)
 	}
+	if !op.Kind.CreatesName() && rng.IntN(4) == 0 {
+		op.Name = sumsName
+	}
+}
+
+// sumsName is the name of most packed sums. It is not in Names and rarely expires, so that its fields
+// live long enough to be checkpointed and changed again.
+const sumsName = "sums"
+
+// listField returns a field for a list. Other operations use half of them too.
+func (g *Generator) listField() []byte {
+	if g.Rand.IntN(2) == 0 {
+		return []byte(pick(g.Rand, Items))
+	}
+	return []byte{0xff, byte(g.Rand.IntN(8))}
+}
+
+func (g *Generator) cell() store.Cell {
+	return store.Cell{
+		Index: pick(g.Rand, []uint16{0, 1, math.MaxUint16}),
+		Value: quipu.NewDecimal(pick(g.Rand, deltas), g.fraction()),
+	}
+}
+
+func (g *Generator) fieldList() *store.FieldList {
+	list := new(store.FieldList)
+	for range 1 + g.Rand.IntN(4) {
+		list.Add(g.listField(), g.cell())
+	}
+	return list
+}
+
+func (g *Generator) hashListOp(tenant, name string) store.Op {
+	if g.Rand.IntN(4) > 0 {
+		name = pick(g.Rand, hashNames)
+	}
+	kinds := []store.Kind{store.KindInsertFields, store.KindInsertFields, store.KindRequireAbsent}
+	return g.fieldList().Op(pick(g.Rand, kinds), tenant, name)
+}
+
+func (g *Generator) addCellsOp(tenant, name string) store.Op {
+	if g.Rand.IntN(4) > 0 {
+		name = sumsName
+	}
+	list := g.fieldList()
+	if g.Rand.IntN(8) == 0 { // fill a field, so that a cell with the largest index is one too many
+		field := g.listField()
+		for _, index := range g.Rand.Perm(store.MaxCells) {
+			list.Add(field, store.Cell{Index: uint16(index), Value: quipu.Int(1)})
+		}
+	}
+	return list.Op(store.KindAddCells, tenant, name)
 }
 
 func (g *Generator) makeRename(op *store.Op) {
@@ -125,6 +184,9 @@ func (g *Generator) makeRename(op *store.Op) {
 	}
 	if naming.IsHidden(op.Options.NewName) || g.Rand.IntN(3) == 0 {
 		op.Options.NewName = pick(g.Rand, hashNames)
+	}
+	if g.Rand.IntN(20) == 0 {
+		op.Options.NewName = sumsName
 	}
 }
 
@@ -158,7 +220,7 @@ func (g *Generator) addOptions(op *store.Op) {
 		mode := rng.IntN(4)
 		o.Saturate, o.Clamp = mode == 0, mode == 2
 	}
-	canExpire := op.Kind == store.KindAdd || op.Kind == store.KindSet || op.Kind == store.KindReset
+	canExpire := op.Kind.Accepts(store.ArgExpiry) && (op.Name != sumsName || rng.IntN(8) == 0)
 	if op.Kind == store.KindExpire || canExpire && rng.IntN(3) == 0 {
 		o.Expiry = store.Expiry{
 			Mode: store.ExpirySet, Cond: store.ExpiryCond(rng.IntN(5)),

@@ -95,6 +95,8 @@ func sampleOp(k store.Kind, name string, opts ...option) store.Op {
 		o.Member = "i"
 	case store.KindAddField, store.KindSetField:
 		o.Member, o.Value = "i", quipu.Int(3)
+	case store.KindInsertFields, store.KindRequireAbsent, store.KindAddCells:
+		return listOp(k, name, []entry{{"j", 1, 3}, {"i", 2, 4}}, opts...)
 	case store.KindRename:
 		o.Options = cmp.Or(o.Options, new(store.Options))
 		o.Options.NewName = "renamed"

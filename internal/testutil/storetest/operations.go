@@ -163,7 +163,7 @@ func testRevisions(h *harness) {
 
 // kinds returns all operation kinds except calls, which have their own cases.
 func kinds() []store.Kind {
-	all := []store.Kind{store.KindSweep}
+	all := []store.Kind{store.KindSweep, store.KindInsertFields, store.KindRequireAbsent, store.KindAddCells}
 	for k := store.Kind(1); k.Valid(); k++ {
 		all = append(all, k)
 	}
@@ -188,9 +188,9 @@ const (
 	numIDForms
 )
 
-// shortStride makes a short run test only every seventh combination. It shares no factor with the
+// shortStride makes a short run test only every eleventh combination. It shares no factor with the
 // sizes of checkKind's inner loops, so the sample includes each of their values.
-const shortStride = 7
+const shortStride = 11
 
 // checkKind compares the store with the model for one kind of operation, across all combinations of
 // options, initial state, precondition and request ID (none, UUIDv7 or opaque key). It retries each
@@ -256,6 +256,7 @@ var initialStates = []func(name string) []store.Op{
 	func(name string) []store.Op { return []store.Op{addItem(name, "i")} },
 	func(name string) []store.Op { return []store.Op{addItem(name, "i"), addItem(name, "j")} },
 	func(name string) []store.Op { return []store.Op{setField(name, "i", 5)} },
+	func(name string) []store.Op { return []store.Op{addCells(name, entry{"i", 2, 5})} },
 }
 
 // numPreconditions is the number of variants in setPrecondition. Variant 0 is no precondition.
@@ -292,6 +293,8 @@ func optionVariants(k store.Kind) [][]option {
 	case store.KindSet:
 		v = append(v, []option{replace()}, []option{requireKind(store.KindItems)},
 			[]option{withTTL(5_000_000)}, []option{replace(), withTTL(-1)})
+	case store.KindAddCells:
+		v = append(v, []option{withTTL(5_000_000)}, []option{withTTL(-1)})
 	case store.KindReset:
 		v = append(v, []option{withTTL(5_000_000)}, []option{removeExpiry()})
 	case store.KindDelete, store.KindStat:

@@ -93,7 +93,7 @@ func (g *Generator) callOp() store.Op {
 		step := Step{AllOrNothing: rng.IntN(3) == 0}
 		for n := 1 + rng.IntN(3); len(step.Ops) < n; {
 			o := inTenant(tenant, g.Op())
-			if o.Name != "" && o.ID().IsZero() && o.Kind != store.KindSweep && o.Kind != store.KindCall {
+			if o.Name != "" && o.ID().IsZero() && !store.IsInternal(o.Kind) {
 				step.Ops = append(step.Ops, o)
 			}
 		}

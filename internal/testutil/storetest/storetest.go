@@ -110,6 +110,8 @@ var cases = []struct {
 	{"hidden names", testHiddenNames},
 	{"item precondition", testIfItemAbsent},
 	{"hashes", testHashes},
+	{"field lists", testFieldLists},
+	{"packed sums", testSums},
 	{"rename", testRename},
 	{"calls", testCalls},
 	{"calls with request IDs", testCallIDs},
