@@ -26,7 +26,7 @@ func (s *Sim) check() error {
 			errorf("replicas diverge at entry %d: %s has checksum %x and revision %d, but %s has %x and %d", st.AppliedIndex,
 				s.nodes[0].name, first.Checksum, first.LastOpNumber, n.name, st.Checksum, st.LastOpNumber)
 		}
-		errs = append(errs, n.checkNameLimit(), n.checkEvents(s.clients.eventSum))
+		errs = append(errs, n.checkNameLimit(), n.checkEvents(s.clients.eventSum), n.checkSubjects(&s.clients.subjectSums))
 		for i, name := range s.clients.hotNames {
 			results := make([]store.Result, 1)
 			reader, _ := n.proc.store.Stale()

@@ -31,6 +31,7 @@ type clients struct {
 	lastNameSuffix     int
 	acks               []ackedWrite
 	eventSum           quipu.Decimal // of all events that were sent
+	subjectSums        subjectSums
 }
 
 func (c *clients) counts() (applied, notApplied, unknown int) {

@@ -3,6 +3,7 @@ package sim
 import (
 	"context"
 	"fmt"
+	"slices"
 
 	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/naming"
@@ -16,6 +17,25 @@ const eventTenant, eventTotal = "events", "total"
 var eventHashes = [2]string{"hash-a", "hash-b"}
 
 var eventValue = quipu.NewDecimal(0, quipu.FractionScale/10)
+
+// eventIDs is a hash with the IDs of counted events.
+const eventIDs = naming.HiddenPrefix + "ids"
+
+// eventSubjects holds packed sums. Each event adds eventValue to one hour of its subject.
+const eventSubjects = naming.HiddenPrefix + "subjects"
+
+// subjectSums holds the sums of all events that were sent, by subject and hour.
+type subjectSums [8][24]quipu.Decimal
+
+// addToSubject returns an operation that adds an event to a random subject and hour.
+func (s *Sim) addToSubject() store.Op {
+	sums := &s.clients.subjectSums
+	subject, hour := s.rng.IntN(len(sums)), s.rng.IntN(len(sums[0]))
+	sums[subject][hour], _ = sums[subject][hour].Add(eventValue)
+	var list store.FieldList
+	list.Add(fmt.Append(nil, subject), store.Cell{Index: uint16(hour), Value: eventValue})
+	return list.Op(store.KindAddCells, eventTenant, eventSubjects)
+}
 
 // exerciseEvent counts one event without a request ID. A hidden name, item or field in the same atomic group rejects
 // duplicates, so the client resends the group until it knows that the event was counted.
@@ -34,14 +54,23 @@ func (s *Sim) exerciseEvent(client int, next func()) {
 	rename.Options = &store.Options{NewName: eventHashes[1-from]}
 	addField := add
 	addField.Kind, addField.Name, addField.Member = store.KindAddField, rename.Options.NewName, fmt.Sprint("f", s.rng.IntN(3))
-	ops := []store.Op{add, rename, addField, record} // the record comes last, so that a duplicate needs a rollback
-	if s.clients.lastNameSuffix%3 == 0 {
-		check := store.Op{Kind: store.KindGetField, Tenant: eventTenant, Name: naming.HiddenPrefix + "ids", Member: id}
+	ops := []store.Op{add, rename, addField, s.addToSubject()}
+	var ids store.FieldList
+	ids.Add([]byte(id), store.Cell{})
+	switch s.clients.lastNameSuffix % 5 {
+	case 0:
+		check := store.Op{Kind: store.KindGetField, Tenant: eventTenant, Name: eventIDs, Member: id}
 		record = check
 		record.Kind = store.KindSetField
 		check.Options = &store.Options{If: store.Precondition{Kind: store.IfItemAbsent}}
-		ops = []store.Op{add, rename, addField, check, record}
+		ops = append(ops, check)
+	case 1:
+		record = ids.Op(store.KindInsertFields, eventTenant, eventIDs)
+	case 2:
+		ops = append(ops, ids.Op(store.KindRequireAbsent, eventTenant, eventIDs))
+		record = store.Op{Kind: store.KindSetField, Tenant: eventTenant, Name: eventIDs, Member: id}
 	}
+	ops = append(ops, record) // last, so that a duplicate needs a rollback
 
 	var send func()
 	send = func() {
@@ -77,6 +106,34 @@ func (n *node) checkEvents(want quipu.Decimal) error {
 	}
 	if sum != want {
 		return fmt.Errorf("%s has the fields %+v in tenant %s, want a sum of %v", n.name, page.Entries, eventTenant, want)
+	}
+	return nil
+}
+
+// checkSubjects returns an error unless the node's replica has exactly the given sums.
+func (n *node) checkSubjects(sums *subjectSums) error {
+	var want []store.ListEntry
+	for subject, hours := range sums {
+		field := store.ListEntry{Name: fmt.Sprint(subject)}
+		for hour, value := range hours {
+			if value.Sign() != 0 {
+				field.Value, _ = field.Value.Add(value)
+				field.Cells += string(store.AppendCell(nil, store.Cell{Index: uint16(hour), Value: value}))
+			}
+		}
+		if field.Cells != "" {
+			want = append(want, field)
+		}
+	}
+	reader, _ := n.proc.store.Stale()
+	page, err := reader.List(context.Background(), store.ListRequest{
+		Target: store.ListItems, Tenant: eventTenant, Name: eventSubjects, Kind: store.KindSums, Limit: 100,
+	})
+	if err != nil {
+		return err
+	}
+	if !slices.Equal(page.Entries, want) {
+		return fmt.Errorf("%s has the subjects %#v, want %#v", n.name, page.Entries, want)
 	}
 	return nil
 }
