@@ -19,18 +19,34 @@ import (
 
 // usageWorkload is a list of events, and the rows that they must produce.
 type usageWorkload struct {
-	events []quipu.Event
-	want   map[string]string // by name and start of the day
+	events    []quipu.Event
+	want      map[string]string // by name and start of the day
+	bySubject map[subjectRow]quipu.Decimal
+}
+
+// subjectRow identifies a row in a report of the metric "seconds" by subject.
+type subjectRow struct{ step, period, subject string }
+
+// periodLayouts format a time as the period that contains it, by step.
+var periodLayouts = map[string]string{
+	"hour":  "2006-01-02T15",
+	"day":   time.DateOnly,
+	"month": "2006-01",
 }
 
 func newUsageWorkload(n int) *usageWorkload {
-	w := &usageWorkload{want: make(map[string]string)}
+	w := &usageWorkload{want: make(map[string]string), bySubject: make(map[subjectRow]quipu.Decimal)}
 	zone, now := time.FixedZone("", (5*60+30)*60), time.Now()
 	tenths, users := make(map[string]int), make(map[string]map[int]bool)
 	for i := range n {
 		at, labels := now.Add(-time.Duration(i)*17*time.Minute), map[string]string{"app": fmt.Sprint(i % 3)}
+		subject, tenth := fmt.Sprint("customer-", i%2), quipu.NewDecimal(0, 1e17)
+		for step, layout := range periodLayouts {
+			row := subjectRow{step, at.In(zone).Format(layout), subject}
+			w.bySubject[row], _ = w.bySubject[row].Add(tenth)
+		}
 		w.events = append(w.events,
-			quipu.Event{ID: fmt.Sprint("s", i), Time: at, Name: "seconds", Labels: labels, Value: new(quipu.NewDecimal(0, 1e17))},
+			quipu.Event{ID: fmt.Sprint("s", i), Time: at, Name: "seconds", Labels: labels, Subject: subject, Value: &tenth},
 			quipu.Event{ID: fmt.Sprint("u", i), Time: at, Name: "users", Labels: labels, Item: fmt.Sprint(i % 50)})
 		date := at.In(zone).Format(time.DateOnly) + "T00:00:00+05:30"
 		if tenths[date]++; users[date] == nil {
@@ -72,6 +88,21 @@ func (w *usageWorkload) verify(t *testing.T, c *quipuclient.Client) {
 	}
 	if !maps.Equal(got, w.want) {
 		t.Errorf("got %v, want %v", got, w.want)
+	}
+
+	bySubject := make(map[subjectRow]quipu.Decimal)
+	for step, layout := range periodLayouts {
+		query := quipuclient.UsageQuery{Name: "seconds", Step: step, By: []string{"subject"}}
+		usage, err := c.Usage(t.Context(), query)
+		if err != nil {
+			t.Fatal(err)
+		}
+		for _, row := range usage.Rows {
+			bySubject[subjectRow{step, row.Start.Format(layout), row.Subject}] = row.Value
+		}
+	}
+	if !maps.Equal(bySubject, w.bySubject) {
+		t.Errorf("by subject: got %v, want %v", bySubject, w.bySubject)
 	}
 }
 
