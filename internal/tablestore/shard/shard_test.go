@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
+	"math/rand/v2"
 	"slices"
 	"strings"
 	"sync"
@@ -17,6 +19,7 @@ import (
 	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/store"
 	"github.com/quipudb/quipu/internal/tablestore/lsm"
+	"github.com/quipudb/quipu/internal/tablestore/ring"
 	"github.com/quipudb/quipu/internal/tablestore/table"
 	"github.com/quipudb/quipu/internal/tablestore/table/tabletest"
 	"github.com/quipudb/quipu/internal/testutil/mutant"
@@ -289,6 +292,49 @@ func TestLargestBatches(t *testing.T) {
 		resume()
 		for _, call := range calls {
 			f.expectError(<-call, nil)
+		}
+	})
+}
+
+// A short entry of a list can rewrite a whole field. The largest such commit must fit in a record.
+func TestLargestCommitOfSums(t *testing.T) {
+	var shortest store.FieldList
+	shortest.Add([]byte("f"), store.Cell{})
+	free := shortest.Size(store.KindAddCells) - shortest.Size(store.KindInsertFields)
+	// The worst list has the longest fields that add nothing to its cost. Only their mean length
+	// matters. Further operations cost more than they write.
+	field := func(i int) []byte { return fmt.Appendf(nil, "%0*d", 1+free, i) }
+	run(t, func(f *fixture) {
+		o := f.acquire()
+		for i := range maxIncarnations - 1 { // each commit includes them
+			f.expectError(o.Begin(f.Context(), fmt.Sprintf("%0100d", i), [16]byte{2, byte(i)}), nil)
+		}
+		rng := rand.New(rand.NewPCG(1, 2))
+		var rewrite store.FieldList
+		var fills []store.Op
+		for i := 0; rewrite.Size(store.KindAddCells) < MaxBatchBytes-256; i++ {
+			rewrite.Add(field(i), store.Cell{Value: quipu.Int(1)})
+			var fill store.FieldList
+			for j := range uint16(store.MaxCells) {
+				whole := math.MaxInt64/4*3 + rng.Int64N(1<<56)
+				if j%2 == 1 {
+					whole = -whole
+				}
+				fraction := quipu.FractionScale - 1 - rng.Uint64N(1<<59)
+				fill.Add(field(i), store.Cell{Index: -j, Value: quipu.NewDecimal(whole, fraction)})
+			}
+			fills = append(fills, fill.Op(store.KindAddCells, "t", "n"))
+		}
+		for ops := range slices.Chunk(fills, MaxBatchBytes/store.MaxEncodedOpSize(&fills[0])) {
+			f.write(o, ops...)
+		}
+
+		before := o.Stats().CommitBytes
+		f.write(o, rewrite.Op(store.KindAddCells, "t", "n"))
+		got := int(o.Stats().CommitBytes - before)
+		f.Logf("the record has %d of %d bytes", got, ring.MaxRecordBytes)
+		if least := rewrite.Len() * (free + store.MaxSumBytes); got < least {
+			f.Errorf("the commit has %d bytes, but the worst case has at least %d", got, least)
 		}
 	})
 }
