@@ -31,16 +31,13 @@ type sender struct {
 	owner *owner
 	gate  ledger.VersionGate
 
-	// turn is a lock that is held while a batch is in flight. It guards the remaining fields.
-	turn        chan struct{}
+	// The batch in flight owns the remaining fields. MaxInFlight allows only one.
 	incarnation [16]byte
 	sequence    uint64    // of the last batch
 	usableUntil time.Time // when the incarnation must be replaced; zero if there is none
 }
 
-func newSender(o *owner) *sender {
-	return &sender{store: o.store, owner: o, turn: make(chan struct{}, 1)}
-}
+func newSender(o *owner) *sender { return &sender{store: o.store, owner: o} }
 
 // Submit implements store.Store.
 func (s *sender) Submit(b *store.Batch, done func(*store.Batch)) {
@@ -62,12 +59,6 @@ func (s *sender) commit(ctx context.Context, b *store.Batch) quipu.Code {
 		return quipu.CodeInvalid
 	case s.store.closing.Load():
 		return quipu.CodeNotReady
-	}
-	select {
-	case s.turn <- struct{}{}:
-		defer func() { <-s.turn }()
-	case <-ctx.Done():
-		return quipu.CodeDeadline
 	}
 	start := time.Now()
 	if !start.Before(s.usableUntil) {
