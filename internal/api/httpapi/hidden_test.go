@@ -6,8 +6,10 @@ import (
 	"testing"
 	"time"
 
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/auth/authtest"
 	"github.com/quipudb/quipu/internal/naming"
+	"github.com/quipudb/quipu/internal/store"
 )
 
 // TestHiddenNames checks that only ?hidden=true reaches hidden names, and that deleting the tenant deletes them.
@@ -43,6 +45,34 @@ func TestHiddenNames(t *testing.T) {
 		{"POST", "/v1/batch?hidden=true", `[{"op":"add","name":"visible"}]`, 200, `"value":1`},
 		{"POST", "/v1/batch?hidden=true", read, 200, `"value":0`},
 	})
+}
+
+// TestHiddenSums checks that an administrator can read and delete packed sums, but cannot change a sum
+// without its cells.
+func TestHiddenSums(t *testing.T) {
+	s := newSecuredServer(t, authtest.New(t), func(cfg *Config) {
+		var list store.FieldList
+		list.Add([]byte("f"), store.Cell{Index: 3, Value: quipu.Int(42)})
+		ops := []store.Op{list.Op(store.KindAddCells, "t", naming.HiddenPrefix+"sums")}
+		cfg.Backend.Do(t.Context(), ops, nil, make([]store.Result, 1))
+	})
+	for _, step := range []struct{ op, want string }{
+		{`"get"`, "wrong-kind"},
+		{`"count"`, "wrong-kind"},
+		{`"set","value":1`, "wrong-kind"},
+		{`"addItem","item":"f"`, "wrong-kind"},
+		{`"addField","field":"f"`, "wrong-kind"},
+		{`"setField","field":"f","value":1`, "wrong-kind"},
+		{`"addCells"`, `"field":"0/op"`},
+		{`"getField","field":"f"`, `"value":42`},
+		{`"delete"`, `"old":1`},
+	} {
+		body := `[{"tenant":"t","name":"\u0001sums","op":` + step.op + `}]`
+		_, got, _ := s.do("admin-t", "POST", "/v1/batch?hidden=true", body)
+		if !strings.Contains(got, step.want) {
+			t.Errorf("%s: got %s, want %s", step.op, got, step.want)
+		}
+	}
 }
 
 // TestTenantWithOnlyHiddenNames checks that a token for specific tenants can list such a tenant.
