@@ -28,7 +28,7 @@ func (c *cache) hasFieldList(op *store.Op, e *cacheEntry, missing *missingKeys) 
 		misses++
 	}
 	if misses > 0 && c.cachesSums(e) {
-		c.scans.addCredit(c.sums.use(set, c.meta.time).scan, misses*sumFieldsPerLookup)
+		c.scans.addCredit(c.sums.use(set, c.meta.time).scan, misses*itemsPerLookup)
 	}
 	return misses == 0
 }

@@ -17,7 +17,7 @@ type itemFilter struct {
 	scans      *simplelru.LRU[setKey, *itemScan] // of the older sets
 
 	size    int64        // of bits in bytes, once it is allocated
-	bits    bloom.Filter // nil until the first item
+	bits    bloom.Filter // may be nil while there are no items
 	items   int64        // approximate number of distinct items in bits
 	dropped int64        // approximate number of those whose set has been dropped
 }
@@ -27,8 +27,6 @@ const (
 	// then grows to roomyFilterBits if it can. If not, it serves until a tenth of them do.
 	roomyFilterBits, goodFilterBits, poorFilterBits = 40, 10, 5
 
-	// filterItemsPerLookup is the credit for one lookup of an absent item.
-	filterItemsPerLookup = 64
 	// filterScanBytes is the estimated memory cost of an element of itemFilter.scans.
 	filterScanBytes = 256
 )
@@ -47,6 +45,8 @@ func (f *itemFilter) reset(lastSetID uint64, size int64) {
 	f.scans.Purge()
 	*f = itemFilter{lastOldSet: lastSetID, scans: f.scans, size: size}
 }
+
+func newFilterBits(size int64) bloom.Filter { return bloom.New(int(size) * 8 / bloom.BitsPerKey) }
 
 func itemFilterHash(set uint64, item string) uint64 { return withSetID(xxhash.Sum64String(item), set) }
 
@@ -69,7 +69,7 @@ func (f *itemFilter) excludes(set setKey, item string) bool {
 
 func (f *itemFilter) add(hash uint64) {
 	if f.bits == nil {
-		f.bits = bloom.New(int(f.size) * 8 / bloom.BitsPerKey)
+		f.bits = newFilterBits(f.size)
 	}
 	if f.bits.Add(hash) {
 		f.items++
@@ -112,7 +112,7 @@ func (f *itemFilter) noteAbsent(set setKey, item string, queue *scanQueue) {
 		s = &itemScan{set: set, learn: func(item string, _ []byte) { f.add(itemFilterHash(set.set, item)) }}
 		f.scans.Add(set, s)
 	}
-	queue.addCredit(s, filterItemsPerLookup)
+	queue.addCredit(s, itemsPerLookup)
 }
 
 // noteDropped records that a stored set with the given number of items was dropped.

@@ -34,6 +34,8 @@ func appendItemKey(dst []byte, keyspace, set uint64, item string) []byte {
 // itemKeyOffset is the offset of the item in its key, after the prefix, the keyspace and the set ID.
 const itemKeyOffset = 1 + 8 + 8
 
+func isItemKey(key []byte) bool { return key[0] == kv.PrefixItem }
+
 // parseItemKey is the reverse of appendItemKey. The item aliases key.
 func parseItemKey(key []byte) (set setKey, item string) {
 	set = setKey{kv.KeyspaceOf(key), binary.BigEndian.Uint64(key[itemKeyOffset-8:])}

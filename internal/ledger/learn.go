@@ -21,13 +21,15 @@ import (
 // has moved past the item by the time that the checkpoint passes it on. No change falls between the two.
 //
 // Scanning every set after a restart would mostly be wasted. Instead, each lookup that a scan would have
-// avoided earns credit for it. That bounds the cost of the scans by a small multiple of the cost of the
+// avoided earns credit for it. That bounds the cost of the scans by about the cost of the
 // lookups, as in the ski rental problem (Karlin et al., "Competitive Snoopy Caching", 1988).
 
 const (
-	// One part of a scan has minScanItems to namesPerLock items.
-	minScanItems = 512
-	// scanPartsPerLoad limits the delay that scans add to one request, or to one commit of a table store.
+	// One part of a scan has minScanItems to maxScanItems items, which it passes on with the lock held.
+	minScanItems, maxScanItems = 256, 1024
+	// itemsPerLookup is the credit for one lookup. Scanning that many items costs about as much.
+	itemsPerLookup = 16
+	// scanPartsPerLoad limits the delay that scans add to one request.
 	scanPartsPerLoad = 4
 	maxQueuedScans   = 1024
 )
@@ -54,7 +56,7 @@ type scanQueue []*itemScan
 
 // addCredit changes the credit of s, and queues s if it is due.
 func (q *scanQueue) addCredit(s *itemScan, items int) {
-	s.credit = min(s.credit+items, scanPartsPerLoad*namesPerLock)
+	s.credit = min(s.credit+items, scanPartsPerLoad*maxScanItems)
 	if s.credit >= minScanItems && !s.queued && !s.done && len(*q) < maxQueuedScans {
 		s.queued = true
 		*q = append(*q, s)
@@ -79,8 +81,10 @@ func newSetLRU[V any](onRemove func(setKey, V)) *simplelru.LRU[setKey, V] {
 	return m
 }
 
-// continueScans runs a few parts of the scans that are due.
-func (l *Ledger) continueScans(ctx context.Context) {
+// ContinueScans scans a few thousand stored items, if recent lookups show that this would save reads.
+// It affects only speed, and may run concurrently with all methods. Load calls it. A user of
+// LoadBatches should call it in the background after each release.
+func (l *Ledger) ContinueScans(ctx context.Context) {
 	for range scanPartsPerLoad {
 		// A failed scan only costs lookups, and they report a lasting fault of the storage.
 		if found, err := l.scanNextPart(ctx); !found || err != nil {
@@ -95,13 +99,14 @@ func (l *Ledger) scanNextPart(ctx context.Context) (found bool, err error) {
 	var items int
 	take := func() {
 		if s = l.cache.scans.pop(); s != nil {
-			items = min(s.credit, namesPerLock)
+			items = min(s.credit, maxScanItems)
 		}
 	}
 	err = l.withStorage(take, func() error {
 		if s == nil {
 			return nil
 		}
+		l.allocateFilter()
 		view, err := l.storage.FetchRange(ctx, s.set.itemsFrom(s.next), items)
 		l.withMeasuredLock(func() {
 			if err == nil {
@@ -114,6 +119,27 @@ func (l *Ledger) scanNextPart(ctx context.Context) (found bool, err error) {
 		return err
 	})
 	return s != nil, err
+}
+
+// allocateFilter gives an empty filter its memory. Otherwise its first items would cause a page fault
+// each, with the lock held.
+func (l *Ledger) allocateFilter() {
+	f := &l.cache.filter
+	l.mu.Lock()
+	size, isEmpty := f.size, f.bits == nil
+	l.mu.Unlock()
+	if !isEmpty {
+		return
+	}
+	bits := newFilterBits(size)
+	for part := range slices.Chunk(bits, 1<<14) { // a goroutine cannot be preempted in clear
+		clear(part)
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if f.bits == nil && f.size == size {
+		f.bits = bits
+	}
 }
 
 // learnPart advances a scan past the items in view.
@@ -141,6 +167,9 @@ func (c *cache) learnPart(s *itemScan, view kv.RangeView) error {
 // learnCheckpoint passes on the changes of a checkpoint that the storage has written.
 func (l *Ledger) learnCheckpoint(w *writeSetBuilder) {
 	items := &w.changes.items
+	if len(items.entries) >= maxScanItems {
+		l.allocateFilter()
+	}
 	for entries := range slices.Chunk(items.entries, namesPerLock) {
 		l.withMeasuredLock(func() {
 			for len(entries) > 0 {

@@ -20,6 +20,7 @@ func addItems(set string, first, end int) (ops []store.Op) {
 	}
 	return ops
 }
+
 // newScanningLedger returns a ledger whose storage returns whole parts of a scan.
 func newScanningLedger(t *testing.T, cacheBytes int64) *memLedger {
 	l := newMemLedger(t, Options{CacheBytes: cacheBytes})
@@ -42,18 +43,24 @@ func (l *memLedger) lookups(ops ...store.Op) int {
 func TestItemFilter(t *testing.T) {
 	const cacheBytes, batch = 128 << 10, 100 // the first filter is full at about 3,300 items
 	l := newScanningLedger(t, cacheBytes)
+	addScattered := func(first, end int) (ops []store.Op) {
+		for i := first; i < end; i++ {
+			ops = append(ops, itemOp(store.KindAddItem, "set", fmt.Sprint(uint32(i)*0x9e3779b1)))
+		}
+		return ops
+	}
 	size := 0
 	grow := func(when string, batches, maxLookups int) {
 		t.Helper()
 		lookups := 0
 		for range batches {
-			lookups += l.lookups(addItems("set", size, size+batch)...)
+			lookups += l.lookups(addScattered(size, size+batch)...)
 			size += batch
 		}
 		if lookups > maxLookups {
 			t.Errorf("%s: got %d lookups for %d new items, want at most %d", when, lookups, batches*batch, maxLookups)
 		}
-		if got := l.commit(addItems("set", 0, size)...).Value.Floor(); got != int64(size) {
+		if got := l.commit(addScattered(0, size)...).Value.Floor(); got != int64(size) {
 			t.Fatalf("%s: got %d items, want %d", when, got, size)
 		}
 	}
@@ -66,14 +73,14 @@ func TestItemFilter(t *testing.T) {
 	grow("new set", 10, 10)
 	l.reopen()
 	grow("after a restart", 10, batch+10)
-	grow("beyond the first filter", 80, 3*batch)
+	grow("beyond the first filter", 80, 10*batch)
 	wantBytes("after growing", cacheBytes/10, cacheBytes*3/8)
 
 	l.SetCacheBytes(cacheBytes / 8)
 	grow("with a filter that is too small", 10, 10*batch+10)
 	wantBytes("with a lower limit", 0, cacheBytes/16)
 	l.SetCacheBytes(cacheBytes)
-	grow("after raising the limit", 20, 6*batch)
+	grow("after raising the limit", 20, 15*batch)
 
 	l.commit(op(store.KindDelete, "set", 0))
 	wantBytes("after dropping the set", 0, cacheBytes/30)
@@ -92,11 +99,11 @@ func TestSumsStayCached(t *testing.T) {
 	add("new name", 0, 2000, false)
 	add("after a checkpoint", 1000, 3000, false)
 	l.reopen()
-	add("after a restart", 0, 100, true)
+	add("after a restart", 0, 200, true)
 	add("after the scan", 0, 4000, false)
 	l.now += maxSumIdleTime.Milliseconds()
 	l.apply(&Entry{Type: EntryTime})
-	add("after an idle hour", 0, 200, true)
+	add("after an idle hour", 0, 300, true)
 	add("after the second scan", 0, 4000, false)
 
 	for i := range 30 {
@@ -130,6 +137,9 @@ func TestScansOfEqualSetIDs(t *testing.T) {
 	l.storage.rangeFetches = nil
 	write("a", store.KindInsertFields, 500, 600)
 	write("a", store.KindAddCells, 500, 600)
+	if got := len(l.storage.rangeFetches); got != 2 {
+		t.Fatalf("got %d scans, want one for each name", got)
+	}
 
 	if got := write("b", store.KindInsertFields, 150, 151).Code; got != quipu.CodePrecondition {
 		t.Errorf("inserting a stored field: got %v, want %v", got, quipu.CodePrecondition)
@@ -137,12 +147,9 @@ func TestScansOfEqualSetIDs(t *testing.T) {
 	if got := write("b", store.KindAddCells, 90, 110).Value; got != quipu.Int(110) {
 		t.Errorf("adding to 10 stored and 10 new fields: got %v fields, want 110", got)
 	}
-	if got := len(l.storage.rangeFetches); got != 2 {
-		t.Errorf("got %d scans, want those of the first tenant's 2 names", got)
-	}
 }
 
-// TestNoLearningWhilePinned checks that a concurrent load cannot make Apply read an item that
+// TestNoLearningWhilePinned checks that a concurrent scan cannot make Apply read an item that
 // LoadBatches has found to be excluded by the filter.
 func TestNoLearningWhilePinned(t *testing.T) {
 	l := newScanningLedger(t, 16<<10)
@@ -155,9 +162,7 @@ func TestNoLearningWhilePinned(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer release()
-	if err := l.Load(t.Context(), nil); err != nil {
-		t.Fatal(err)
-	}
+	l.ContinueScans(t.Context())
 	l.storage.ledger = nil // allows a fetch under the lock, so that it is counted
 	l.apply(&Entry{Type: EntryBatch, Incarnation: testIncarnation, Sequence: l.sequence + 1, Batch: b})
 	if got := l.Stats().ApplyCacheMisses; got != 0 {

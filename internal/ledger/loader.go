@@ -218,7 +218,7 @@ func (c *cache) install(key []byte, tenantName string, view kv.KeyView, i int) e
 	case err != nil:
 	case key[0] == kv.PrefixTenant:
 		_, err = c.installTenant(key, value)
-	case key[0] == kv.PrefixItem:
+	case isItemKey(key):
 		c.installItem(key, value)
 	default:
 		c.addLookup(key, value)

@@ -80,6 +80,7 @@ func (l *memLedger) commitBatch(b *store.Batch) {
 	}
 	release()
 	l.checkpoint()
+	l.ContinueScans(l.t.Context())
 }
 
 // counters returns an operation for each of n counters.

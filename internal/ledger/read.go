@@ -74,15 +74,19 @@ func hashOf(ops []store.Op, hashes []uint64, i int) uint64 {
 // Load caches the data that the operations need. The data may be evicted at any time afterwards. Load works on
 // namesPerLock operations at a time, so that a large request does not delay Apply for long.
 func (l *Ledger) Load(ctx context.Context, ops []store.Op) error {
-	l.continueScans(ctx)
+	fetchesItems := false
 	for chunk := range slices.Chunk(ops, namesPerLock) {
 		err := l.load(ctx, func(ld *loader) error {
 			l.cache.hasOps(chunk, &ld.missing)
+			fetchesItems = fetchesItems || slices.ContainsFunc(ld.missing.keys, isItemKey)
 			return nil
 		})
 		if err != nil {
 			return err
 		}
+	}
+	if fetchesItems { // other requests do not wait for scans
+		l.ContinueScans(ctx)
 	}
 	return nil
 }
@@ -123,7 +127,6 @@ func (l *Ledger) LoadBatch(b *store.Batch) error {
 // The caller must call release soon, because the cache grows meanwhile. Further calls of release do nothing.
 // After an error, release is nil and the ledger remains usable.
 func (l *Ledger) LoadBatches(ctx context.Context, batches []*store.Batch) (release func(), err error) {
-	l.continueScans(ctx)
 	release = l.pin()
 	err = l.load(ctx, func(ld *loader) error {
 		l.cache.hasBatches(batches, &ld.missing)

@@ -25,8 +25,6 @@ type sumTable struct {
 const (
 	// Estimated memory cost of an empty table, and of a typical field.
 	sumTableBytes, sumFieldBytes = 768, 128
-	// sumFieldsPerLookup is the credit for one lookup of a field.
-	sumFieldsPerLookup = 32
 	// maxSumIdleTime is the time without a write after which a table gives way to names.
 	maxSumIdleTime = time.Hour
 )

@@ -59,6 +59,7 @@ func (c *committer) cycle(entries, barriers []*request) error {
 		} else {
 			err = c.apply(entries)
 			release()
+			c.scanDue.Notify()
 		}
 	}
 	if err == nil {
@@ -80,6 +81,16 @@ func (c *committer) cycle(entries, barriers []*request) error {
 	reply(entries, nil)
 	reply(barriers, nil)
 	return nil
+}
+
+// runScans lets the ledger relearn its stored items, without delaying commits.
+func (s *Shard) runScans() {
+	for s.ctx.Err() == nil {
+		ctx, cancel := context.WithTimeout(s.ctx, commitTimeout)
+		s.ledger.ContinueScans(ctx)
+		cancel()
+		s.scanDue.Wait(s.ctx)
+	}
 }
 
 // prepare gives the entries their positions and time, evaluates their calls, and reads the keys that they need.

@@ -84,6 +84,7 @@ type Shard struct {
 	storage   *storage
 	queue     *queue
 	sweepDue  background.Signal
+	scanDue   background.Signal
 	ctx       context.Context // canceled when the Shard stops; the cause is the result of Err
 	stop      context.CancelCauseFunc
 	tasks     sync.WaitGroup
@@ -110,7 +111,10 @@ func Acquire(ctx context.Context, cfg Config, epoch uint64) (*Shard, error) {
 }
 
 func open(ctx context.Context, cfg Config, log *ring.Ring) (s *Shard, err error) {
-	s = &Shard{cfg: cfg, epoch: log.Takeover().Epoch, queue: newQueue(), sweepDue: background.NewSignal(), committed: make(chan struct{})}
+	s = &Shard{
+		cfg: cfg, epoch: log.Takeover().Epoch, queue: newQueue(), committed: make(chan struct{}),
+		sweepDue: background.NewSignal(), scanDue: background.NewSignal(),
+	}
 	if s.storage, err = openStorage(ctx, &cfg, log, s.queue); err != nil {
 		return nil, err
 	}
@@ -123,6 +127,7 @@ func open(ctx context.Context, cfg Config, log *ring.Ring) (s *Shard, err error)
 	s.storage.Start()
 	s.tasks.Go(s.runCommitter)
 	s.tasks.Go(s.watchStorage)
+	s.tasks.Go(s.runScans)
 	if err := s.configure(ctx); err != nil {
 		if cause := s.Err(); cause != nil {
 			err = cause
