@@ -171,7 +171,7 @@ func (a usageAPI) rejectionDetail(status usage.Status) string {
 }
 
 var rejectionDetails = map[usage.Status]string{
-	usage.Conflict:     "the name and ID belong to an event with another subject, time, label, value or item",
+	usage.Conflict:     "the name and ID belong to a counted event with another subject, time, label, value or item",
 	usage.TooNew:       fmt.Sprintf("the time is more than %.0f hours in the future", limit.EventFuture.Hours()),
 	usage.Closed:       "the time is in a closed period; to bill it now, send it with the same ID and a current time",
 	usage.Erased:       "the subject was erased after that time, or is still being erased",
@@ -179,7 +179,7 @@ var rejectionDetails = map[usage.Status]string{
 	usage.Overflow:     quipu.ErrOverflow.Error(),
 	usage.TooManyNames: quipu.ErrTooManyNames.Error(),
 	usage.Expired:      "the tenant's history of that month has expired, so no report could include the event",
-	usage.PastDeadline: "the name got events for that UTC day under a lower --max-event-age, so their IDs may be forgotten; " +
+	usage.PastDeadline: "events for that UTC day arrived under a lower --max-event-age, so their IDs may be forgotten; " +
 		"compare the day's report with your records, and send any difference as a current event",
 }
 

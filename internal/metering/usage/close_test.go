@@ -110,3 +110,27 @@ func TestBilledEventWithExpiredID(t *testing.T) {
 	f.expect("too-old too-old closed", closed, erased, add("3", "c", "1", at("2026-03-07T12:00:00Z")))
 	f.expectTotal("c", "200")
 }
+
+// TestRedatedEventWithExpiredID is like TestBilledEventWithExpiredID for events that were first
+// rejected, and then billed with a current time.
+func TestRedatedEventWithExpiredID(t *testing.T) {
+	f := newFixture(t, "UTC", noon)
+	f.mustClose("2026-03-09")
+	f.mustErase("back")
+	closed := add("1", "c", "100", at("2026-03-08T12:00:00Z"))
+	erased := add("2", "c", "100", at("2026-03-09T12:00:00Z")).of("back")
+	f.expect("closed erased", closed, erased)
+	f.acceptAll(add("1", "c", "100", nil), add("2", "c", "100", nil).of("back"))
+	f.expect("conflict conflict", closed, erased)
+	f.advance(80 * day)
+	f.cfg.EventAge = 400 * day
+	f.expect("too-old too-old", closed, erased)
+}
+
+func TestErasedInClosedPeriod(t *testing.T) {
+	f := newFixture(t, "UTC", noon)
+	f.mustClose("2026-03-10")
+	f.mustErase("gone")
+	late := at("2026-03-08T12:00:00Z")
+	f.expect("erased closed", add("1", "c", "1", late).of("gone"), add("2", "c", "1", late).of("ann"))
+}

@@ -16,6 +16,10 @@ type metricDay struct {
 	start  int64 // of a UTC day, in Unix milliseconds
 }
 
+// ofRejections returns the key of the deadline for the closed and erased events of the same day. All
+// metrics share it, so that a sender that invents names cannot fill the store.
+func (d metricDay) ofRejections() metricDay { return metricDay{start: d.start} }
+
 func (d metricDay) end() time.Time { return time.UnixMilli(d.start).Add(day) }
 
 func (d metricDay) deadlineName() string {
@@ -40,14 +44,14 @@ func (d deadline) hasPassed(now time.Time) bool { return d.value <= now.UnixMill
 // that invents names would leave a counter for ten years with each event that the name limit rejects.
 const unusedDeadlineTTL = time.Hour
 
-// createDeadlines stores each of r.deadlines that is absent.
-func (r *request) createDeadlines(ctx context.Context) error {
+// createDeadlines stores each of the deadlines that is absent, for the given time.
+func (r *request) createDeadlines(ctx context.Context, deadlines map[metricDay]deadline, ttl time.Duration) error {
 	options := &store.Options{
 		If:     store.Precondition{Kind: store.IfAbsent},
-		Expiry: store.Expiry{Mode: store.ExpirySet, Ms: unusedDeadlineTTL.Milliseconds()},
+		Expiry: store.Expiry{Mode: store.ExpirySet, Ms: ttl.Milliseconds()},
 	}
 	var missing []metricDay
-	for key, d := range r.deadlines {
+	for key, d := range deadlines {
 		if d == (deadline{}) {
 			missing = append(missing, key)
 		}
@@ -65,7 +69,7 @@ func (r *request) createDeadlines(ctx context.Context) error {
 			if code := results[i].Code; code != quipu.CodeOK && code != quipu.CodePrecondition {
 				return results[i].Err()
 			}
-			r.deadlines[key] = deadlineOf(&results[i])
+			deadlines[key] = deadlineOf(&results[i])
 		}
 	}
 	return nil

@@ -290,3 +290,26 @@ func TestEraseBeforeFirstEvent(t *testing.T) {
 	f.expect("erased accepted", add("1", "c", "1", at("2026-02-20T00:00:00Z")).of("gone"), add("2", "c", "2", nil).of("ann"))
 	f.expectRows("name=c&subject=gone")
 }
+
+// TestErasuresWithinBatch erases another of a batch's subjects before every commit.
+func TestErasuresWithinBatch(t *testing.T) {
+	f := newFixture(t, "UTC", noon)
+	f.mustErase("first")
+	f.acceptAll(add("first", "c", "1", nil))
+	events := []Event{add("live", "c", "1", at(noon)).of("ann")}
+	for i := range 30 {
+		events = append(events, add(fmt.Sprint(i), "c", "1", at(noon)).of(fmt.Sprint("former", i)))
+	}
+	f.advance(time.Minute)
+	erased := 0
+	f.beforeCommit = func() memstore.Fault {
+		if err := Erase(t.Context(), f.Pool, &f.cfg, tenant, fmt.Sprint("former", erased)); err != nil {
+			t.Error(err)
+		}
+		erased++
+		return memstore.NoFault
+	}
+	if statuses, err := f.record(events...); err != nil || statuses[0] != Accepted || statuses[1] != Erased {
+		t.Errorf("got %v and error %v, want the first event accepted and the second erased", statuses, err)
+	}
+}

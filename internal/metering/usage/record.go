@@ -74,6 +74,7 @@ func (r *request) run(ctx context.Context) error {
 			return err
 		}
 	}
+	commit := r.commitAll
 	return retryIfOutdated(func() error {
 		pending := r.undecidedOf(all)
 		if err := r.load(ctx, pending); err != nil {
@@ -82,7 +83,12 @@ func (r *request) run(ctx context.Context) error {
 		if err := r.check(ctx, pending); err != nil {
 			return err
 		}
-		return r.commitAll(ctx, r.undecidedOf(pending))
+		err := commit(ctx, r.undecidedOf(pending))
+		if r.calendar.HasErasures {
+			// Further erasures could keep failing a shared group, and with it other subjects' events.
+			commit = r.commitEach
+		}
+		return err
 	})
 }
 
@@ -115,7 +121,7 @@ func (r *request) load(ctx context.Context, events []int) error {
 	case r.ids.needsRotation(calendar.Now, r.cfg.MaxEventAge()):
 		err = r.ids.rotate(ctx, r.backend, calendar)
 	default:
-		if err := r.createDeadlines(ctx); err != nil {
+		if err := r.createDeadlines(ctx, r.deadlines, unusedDeadlineTTL); err != nil {
 			return err
 		}
 		r.saveToCache(readAt)
@@ -186,9 +192,11 @@ func (r *request) check(ctx context.Context, events []int) error {
 	var subjects []string
 	for _, i := range events {
 		e := &r.events[i]
-		if status := r.checkTime(e); status != undecided {
+		status := r.checkTime(e)
+		if status != undecided {
 			rejected[i] = status
-		} else {
+		}
+		if status == undecided || status == Closed {
 			subjects = append(subjects, e.Subject)
 		}
 	}
@@ -199,11 +207,11 @@ func (r *request) check(ctx context.Context, events []int) error {
 	r.erasures = erasures
 	for _, i := range events {
 		switch e := &r.events[i]; {
-		case rejected[i] != undecided:
-		case r.deadlines[r.dayOf(e)].hasPassed(r.calendar.Now):
-			rejected[i] = PastDeadline
-		case erasures[e.Subject].covers(r.timeOf(e)):
+		case rejected[i] != undecided && rejected[i] != Closed:
+		case erasures[e.Subject].covers(r.timeOf(e)): // the advice for Closed would bring the subject back
 			rejected[i] = Erased
+		case rejected[i] == undecided && r.deadlines[r.dayOf(e)].hasPassed(r.calendar.Now):
+			rejected[i] = PastDeadline
 		}
 	}
 	return r.rejectUnlessRetries(ctx, rejected)
@@ -256,33 +264,47 @@ func (r *request) hasExpired(t time.Time) bool {
 }
 
 // rejectUnlessRetries gives each event its status from rejected, unless it has a record.
-//
-// Closed and Erased tell the sender that the event was never counted, so it may send it with another time. A missing
-// record proves that only until the deadline, which is therefore checked after the lookup.
 func (r *request) rejectUnlessRetries(ctx context.Context, rejected map[int]Status) error {
 	events := slices.Collect(maps.Keys(rejected))
 	if err := r.decideRetries(ctx, events); err != nil {
 		return err
 	}
 	var unproven []int
-	var reads []store.Op
 	for _, i := range r.undecidedOf(events) {
 		r.statuses[i] = rejected[i]
 		if rejected[i] == Closed || rejected[i] == Erased {
 			unproven = append(unproven, i)
-			reads = append(reads, r.dayOf(&r.events[i]).readOp(r.tenant))
 		}
+	}
+	return r.checkNeverCounted(ctx, unproven)
+}
+
+// checkNeverCounted gives the status PastDeadline to each event whose record may have expired.
+//
+// Closed and Erased tell the sender that the event was never counted, so it may send it with another
+// time. A missing record proves that only until the deadline. The sender may also have acted on an
+// earlier such rejection, so those have a deadline too.
+func (r *request) checkNeverCounted(ctx context.Context, events []int) error {
+	var reads []store.Op
+	for _, i := range events {
+		key := r.dayOf(&r.events[i])
+		reads = append(reads, key.readOp(r.tenant), key.ofRejections().readOp(r.tenant))
 	}
 	results, err := metering.ReadAll(ctx, r.backend, reads...)
 	if err != nil {
 		return err
 	}
-	for j, i := range unproven {
-		if d := &results[j]; d.Existed && deadlineOf(d).hasPassed(time.UnixMilli(d.Now)) {
+	hasPassed := func(d *store.Result) bool { return d.Existed && deadlineOf(d).hasPassed(time.UnixMilli(d.Now)) }
+	needed := make(map[metricDay]deadline)
+	for j, i := range events {
+		ofMetric, ofRejections := &results[2*j], &results[2*j+1]
+		if hasPassed(ofMetric) || hasPassed(ofRejections) {
 			r.statuses[i] = PastDeadline
+		} else {
+			needed[r.dayOf(&r.events[i]).ofRejections()] = deadlineOf(ofRejections)
 		}
 	}
-	return nil
+	return r.createDeadlines(ctx, needed, limit.MaxEventAge+2*day)
 }
 
 // decideRetries reads the records of events, and decides each event that has one.
@@ -328,8 +350,9 @@ func retryIfOutdated(attempt func() error) error {
 	return &quipu.Error{Code: quipu.CodeBusy, Message: "other requests kept closing periods or erasing subjects; retry this one"}
 }
 
-// commitEach decides events with one group each.
+// commitEach decides events with one group each. It continues after an outdated group.
 func (r *request) commitEach(ctx context.Context, events []int) error {
+	var outdated error
 	for len(events) > 0 {
 		var built []*group
 		var groups []store.Group
@@ -350,7 +373,9 @@ func (r *request) commitEach(ctx context.Context, events []int) error {
 			if event := g.events[0]; r.statuses[event] == undecided {
 				r.statuses[event] = rejection
 			}
-			if failure == nil || errors.Is(err, quipu.ErrUnknown) {
+			if errors.Is(err, errOutdated) {
+				outdated = err
+			} else if failure == nil || errors.Is(err, quipu.ErrUnknown) {
 				failure = err
 			}
 		}
@@ -359,7 +384,7 @@ func (r *request) commitEach(ctx context.Context, events []int) error {
 		}
 		events = events[len(built):]
 	}
-	return nil
+	return outdated
 }
 
 // decide sets the statuses that follow from the results of g. If one of the events made the group fail, it returns

@@ -41,6 +41,8 @@ type fieldIterator struct {
 	firstCell uint16
 	// whole is true if all cells of a field count in one row, so that they need not be decoded.
 	whole bool
+	// cutoff, if not nil, is the current subject's first row for which the response has no room.
+	cutoff *part
 }
 
 type cellPeriod struct {
@@ -116,7 +118,7 @@ func (it *fieldIterator) addSubject(ctx context.Context, b *builder, subject str
 			return "", err
 		}
 	}
-	b.parts = b.parts[:0]
+	b.parts, it.cutoff = b.parts[:0], nil
 	return following, nil
 }
 
@@ -196,7 +198,7 @@ func (it *fieldIterator) addPart(b *builder, p part) error {
 	if last := len(b.parts) - 1; last >= 0 && compareParts(b.parts[last], p) == 0 {
 		return addToSum(&b.parts[last].value, p.value, start)
 	}
-	if b.compareToCursor(start, p.labels) < 0 {
+	if it.cutoff != nil && compareParts(p, *it.cutoff) > 0 || b.compareToCursor(start, p.labels) < 0 {
 		return nil
 	}
 	b.parts = append(b.parts, p)
@@ -212,13 +214,15 @@ func (it *fieldIterator) mergeParts(b *builder) error {
 	}
 	slices.SortFunc(parts, compareParts)
 	b.parts = parts[:0]
+	maxRows := cmp.Or(b.query.limit, limit.UsageRows)
 	for _, p := range parts {
 		b.used -= p.bytes()
-		if b.query.top == 0 && len(b.parts) > cmp.Or(b.query.limit, limit.UsageRows) {
-			continue
-		}
+		hadRoom := len(b.parts) <= maxRows
 		if err := it.addPart(b, p); err != nil {
 			return err
+		}
+		if b.query.top == 0 && hadRoom && len(b.parts) > maxRows {
+			it.cutoff = new(p)
 		}
 	}
 	return nil
