@@ -60,7 +60,7 @@ type commands struct {
 	Event    eventCmd    `cmd:"" group:"data" help:"Count an event in its hour and day, once per ID."`
 	Load     loadCmd     `cmd:"" group:"data" help:"Count the events in a JSON Lines file, each exactly once."`
 	Usage    usageCmd    `cmd:"" group:"data" help:"Print usage by period, subject or label."`
-	Close    closeCmd    `cmd:"" group:"data" help:"Close usage before a time, such as after an invoice run."`
+	Close    closeCmd    `cmd:"" group:"data" help:"Close usage before a time, so that its invoices cannot change."`
 	Erase    eraseCmd    `cmd:"" group:"data" help:"Delete the usage history of a subject."`
 	TimeZone timeZoneCmd `cmd:"" group:"data" help:"Print or set the time zone of a tenant's periods."`
 
