@@ -28,11 +28,12 @@ import (
 // machine is the deterministic state machine. It implements the semantics of entries and operations, and
 // owns the metadata. It reaches all other state through the cache. Ledger.mu guards it.
 type machine struct {
-	meta      meta
-	cache     *cache
-	checksums *checksumRing             // nil unless replicas compare their checksums
-	maxNames  func(tenant string) int64 // MaxNames of the batch being applied
-	write     decodedWrite              // the write of a call that is being applied
+	meta          meta
+	cache         *cache
+	checksums     *checksumRing             // nil unless replicas compare their checksums
+	maxNames      func(tenant string) int64 // MaxNames of the batch being applied
+	write         decodedWrite              // the write of a call that is being applied
+	quotaDeferred bool                      // the last quota request of the batch being applied was deferred
 
 	// Prefetching.
 	hints [prefetchWidth]uint32 // likely cache indexes of the prefetched records' names
@@ -184,7 +185,7 @@ const noHint = ^uint32(0)
 
 // applyRecords applies the batch's records in order and fills b.Results.
 func (sm *machine) applyRecords(b *store.Batch) {
-	sm.maxNames = b.MaxNames
+	sm.maxNames, sm.quotaDeferred = b.MaxNames, false
 	defer func() { sm.maxNames = nil }()
 	n := len(b.Records)
 	b.Results = slices.Grow(reuse.Reset(b.Results), n)[:n]
@@ -386,7 +387,7 @@ func (sm *machine) prepareWrite(op *store.Op, hash uint64, v nameView) nameView 
 
 // removeName deletes a name with its items or fields.
 func (sm *machine) removeName(t *tenant, index uint32) {
-	if e := sm.cache.names.entry(index); e.kind != store.KindCounter {
+	if e := sm.cache.names.entry(index); e.kind.HasMembers() {
 		sm.cache.dropSet(sm.cache.setOf(e), e.value)
 	}
 	sm.unlinkName(t, index)
@@ -408,7 +409,7 @@ func (sm *machine) unlinkName(t *tenant, index uint32) {
 func (sm *machine) createName(t *tenant, index uint32, kind store.NameKind) *cacheEntry {
 	e := sm.cache.markDirty(index)
 	s := nameState{kind: kind}
-	if kind != store.KindCounter {
+	if kind.HasMembers() {
 		sm.meta.lastSetID++
 		s.set = sm.meta.lastSetID
 	}
@@ -499,14 +500,18 @@ func (sm *machine) meetsPrecondition(v *nameView, op *store.Op, p store.Precondi
 func (sm *machine) acceptsKind(op *store.Op, v *nameView) bool {
 	switch {
 	case op.Kind == store.KindRename:
-		return v.kind != store.KindSums && sm.lookupTarget(op).kind != store.KindSums
+		return !isPacked(v.kind) && !isPacked(sm.lookupTarget(op).kind)
 	case op.Kind == store.KindSet && op.Options != nil && op.Options.Replace:
-		return v.kind != store.KindSums
+		return !isPacked(v.kind)
+	case op.Kind == store.KindExpire:
+		return v.kind != store.KindPacked
 	case op.Kind == store.KindGetField, op.Kind == store.KindRemoveField:
 		return hasFields(v.kind)
 	}
 	return v.hasKind(op.Kind.NameKind())
 }
+
+func isPacked(kind store.NameKind) bool { return kind == store.KindSums || kind == store.KindPacked }
 
 func hasFields(kind store.NameKind) bool { return kind == store.KindHash || kind == store.KindSums }
 
@@ -531,6 +536,8 @@ func (sm *machine) applyOp(op *store.Op, hash uint64) store.Result {
 		return sm.dropTenant(op.Tenant)
 	case store.KindDropAll:
 		return sm.dropAll()
+	case store.KindQuota:
+		return sm.applyQuota(op)
 	}
 	view := sm.lookup(op.Tenant, op.Name, hash)
 	if op.Kind.Accepts(store.ArgField) {
@@ -543,6 +550,8 @@ func (sm *machine) applyOp(op *store.Op, hash uint64) store.Result {
 	switch op.Kind {
 	case store.KindGet, store.KindStat, store.KindCount:
 		// res already holds the result.
+	case store.KindGetPacked:
+		res.Reply = view.packed
 	case store.KindHasItem:
 		res.MemberExisted = view.exists && sm.item(&view, op.Member) != nil
 	case store.KindAdd:

@@ -130,7 +130,7 @@ func (sm *machine) applyCall(r *store.Record, out *store.RecordResult) {
 		out.Code = quipu.CodeBusy
 		return
 	case stored != nil:
-		out.Result, out.Reply = stored.Result, stored.Reply
+		out.Result = stored.Result
 		out.Replayed = true
 		return
 	case evaluate:
@@ -142,7 +142,7 @@ func (sm *machine) applyCall(r *store.Record, out *store.RecordResult) {
 	}
 	out.Code, out.Reply = fx.code, fx.reply
 	if fx.code == quipu.CodeOK && !op.ID().IsZero() {
-		sm.recordID(op, r.Hash, &store.Receipt{Fingerprint: store.Fingerprint(op), Result: out.Result, Reply: fx.reply})
+		sm.recordID(op, r.Hash, &store.Receipt{Fingerprint: store.Fingerprint(op), Result: out.Result})
 	}
 }
 

@@ -524,6 +524,9 @@ func canStoreRecord(op *store.Op, ops uint64) bool {
 	if op.Kind.Accepts(store.ArgFieldList) && !store.HasValidFieldList(op) {
 		return false
 	}
+	if room := op.Value.Floor(); op.Kind == store.KindQuota && (room < 0 || room > store.MaxQuotaRoom) {
+		return false
+	}
 	o := op.Options
 	if o == nil {
 		return op.Kind != store.KindRename

@@ -106,9 +106,6 @@ type round struct {
 	batch       *store.Batch // the new batch of the current entry
 	allowances  map[string]*allowance
 	callBatches int // number of entries that have calls
-
-	laterEntries []*Entry // after the current entry
-	prefetched   bool     // see prefetchAfter
 }
 
 // allowance is the part of a round that one tenant's calls have used. A tenant's deferrable calls run until it has used
@@ -175,7 +172,6 @@ func (f *fork) applyAll(entries []*Entry) (err error) {
 			speculative.Batch = &store.Batch{Records: e.Batch.Records, Groups: e.Batch.Groups, MaxNames: e.Batch.MaxNames}
 		}
 		f.round.batch = speculative.Batch
-		f.round.laterEntries = entries[i+1:]
 		outcomes[i].position = f.position(e)
 		f.applyEntry(&speculative)
 		if e.hasCalls() {
@@ -259,9 +255,6 @@ func (f *fork) evaluate(op *store.Op) (fx effects) {
 	default:
 		fx, bytes = f.tx.run(op, r.evaluator, reservedBytes(op)+r.spareBytes)
 		elapsed := r.now().Sub(start)
-		if f.tx.readRemotely && f.prefetchAfter(op) {
-			elapsed = max(elapsed-f.tx.readTime, 0) // or this wait would defer the calls that are now cheap
-		}
 		allowance.time, allowance.roundTime = allowance.time+elapsed, allowance.roundTime+elapsed
 	}
 	allowance.ended = allowance.ended || fx.code == store.CodeDeferred
@@ -273,13 +266,13 @@ func (f *fork) evaluate(op *store.Op) (fx effects) {
 // admitReplay replaces a call that is a retry, and reports whether it may return the stored reply. The reply counts toward
 // Batch.Bytes, because it is stored again with the batch's results.
 func (f *fork) admitReplay(op *store.Op, stored *store.Receipt) bool {
-	if len(stored.Reply) > reservedBytes(op)+f.round.spareBytes {
+	if len(stored.Result.Reply) > reservedBytes(op)+f.round.spareBytes {
 		code, allowance := f.round.overflowCode(op), f.round.allowanceOf(op.Tenant)
 		allowance.ended = allowance.ended || code == store.CodeDeferred
 		f.replace(op, f.encode(&effects{code: code}), 0)
 		return false
 	}
-	f.replace(op, "", len(stored.Reply))
+	f.replace(op, "", len(stored.Result.Reply))
 	return true
 }
 

@@ -88,13 +88,8 @@ func (f *fork) load(attempt func(ld *loader) error) {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(ctx, limit.CallReadTime-f.tx.readTime)
 		defer cancel()
-		start, remoteBytes := time.Now(), f.parent.opts.RemoteBytes()
-		defer func() {
-			f.tx.readTime += time.Since(start)
-			if f.parent.opts.RemoteBytes() > remoteBytes {
-				f.tx.readRemotely = true
-			}
-		}()
+		start := time.Now()
+		defer func() { f.tx.readTime += time.Since(start) }()
 	}
 	if err := f.parent.load(ctx, attempt); err != nil {
 		panic(storageError{err})

@@ -105,14 +105,15 @@ func numberKeyEnd(prefix byte, n uint64) []byte {
 }
 
 // appendNameValue encodes a name: u8 kind, varint value or number of items or fields, uvarint revision, uvarint
-// expiry, uvarint set ID, uvarint fraction.
+// expiry, uvarint set ID, uvarint fraction, and a packed value until the end.
 func appendNameValue(dst []byte, s *nameState) []byte {
 	dst = append(dst, byte(s.kind))
 	dst = binary.AppendVarint(dst, s.value)
 	dst = binary.AppendUvarint(dst, s.revision)
 	dst = binary.AppendUvarint(dst, uint64(s.expireAt))
 	dst = binary.AppendUvarint(dst, s.set)
-	return binary.AppendUvarint(dst, s.fraction)
+	dst = binary.AppendUvarint(dst, s.fraction)
+	return append(dst, s.packed...)
 }
 
 func decodeNameValue(data []byte) (nameState, error) {
@@ -121,7 +122,8 @@ func decodeNameValue(data []byte) (nameState, error) {
 	s.expireAt = int64(d.uvarint())
 	s.set = d.uvarint()
 	s.fraction = d.fraction()
-	if len(d.data) > 0 || s.kind == store.KindNone || s.kind > store.KindSums {
+	s.packed = string(d.data)
+	if s.kind == store.KindNone || s.kind > store.KindPacked || s.packed != "" && s.kind != store.KindPacked {
 		d.fail()
 	}
 	return s, d.err
@@ -168,11 +170,11 @@ func decodeTenantValue(data []byte) (tenantState, error) {
 	return s, d.err
 }
 
-// appendIDValue encodes a request ID's receipt: the operation's u64 fingerprint, its result, and the reply of a call. The
+// appendIDValue encodes a request ID's receipt: the operation's u64 fingerprint, its result, and its reply. The
 // result's time is stored relative to idTime, the ID's timestamp.
 func appendIDValue(dst []byte, r *store.Receipt, idTime int64) []byte {
 	dst = binary.LittleEndian.AppendUint64(dst, r.Fingerprint)
-	return append(appendResult(dst, &r.Result, idTime, 0), r.Reply...)
+	return append(appendResult(dst, &r.Result, idTime, 0), r.Result.Reply...)
 }
 
 // maxIDValueBytes is the maximum number of bytes that appendIDValue appends before the reply.
@@ -188,7 +190,7 @@ func decodeIDValue(data []byte, idTime int64) (store.Receipt, error) {
 	if len(d.data) > limit.StoredReplyBytes {
 		d.fail()
 	}
-	r.Reply = string(d.data)
+	r.Result.Reply = string(d.data)
 	return r, d.err
 }
 
@@ -244,7 +246,7 @@ func appendResult(dst []byte, r *store.Result, now int64, revision uint64) []byt
 
 func (d *decoder) result(now int64, revision uint64) store.Result {
 	flags := d.uvarint()
-	if flags>>resultKindShift > uint64(store.KindSums) {
+	if flags>>resultKindShift > uint64(store.KindPacked) {
 		d.fail()
 	}
 	r := store.Result{

@@ -20,7 +20,7 @@
 //
 // # Terms
 //
-//   - A name is a counter, an item set, a hash or packed sums within a tenant, like a key in Redis.
+//   - A name is a counter, an item set, a hash, packed sums or a packed value within a tenant, like a key in Redis.
 //   - A log entry ([Entry]) is one element of the store's log. A cache entry holds one name in memory,
 //     and its cache index is its position in the name cache.
 //   - A keyspace is the numeric key prefix under which a tenant's names are stored. Dropping a tenant
@@ -77,9 +77,6 @@ type Options struct {
 	CheckpointBytes int64
 	// Now measures limit.EvaluationTime. It does not affect Apply. The default is time.Now.
 	Now func() time.Time
-	// RemoteBytes returns how much the storage has read from a remote database so far. Evaluate uses it to decide when to
-	// prefetch; see dryrun.go. It is nil for a local storage.
-	RemoteBytes func() int64
 
 	// smallStateDiscount is the most that checkpointDebt discounts, in bytes.
 	smallStateDiscount int64
@@ -91,9 +88,6 @@ type Options struct {
 func (o *Options) setDefaults() {
 	if o.Now == nil {
 		o.Now = time.Now
-	}
-	if o.RemoteBytes == nil {
-		o.RemoteBytes = func() int64 { return 0 }
 	}
 	if o.CacheBytes <= 0 {
 		o.CacheBytes = 512 << 20

@@ -141,7 +141,10 @@ func (c *cache) nameSource(t *tenant, kind store.NameKind) *listSource {
 				s, err = decodeNameValue(value)
 			}
 			listed = s.kind != store.KindNone && !c.meta.isExpired(s.expireAt) && (kind == store.KindNone || s.kind == kind)
-			e = store.ListEntry{Name: name, Kind: s.kind, Value: s.decimal(), Revision: s.revision, ExpireAt: s.expireAt}
+			e = store.ListEntry{
+				Name: name, Kind: s.kind, Value: s.decimal(), Packed: s.packed,
+				Revision: s.revision, ExpireAt: s.expireAt,
+			}
 			return e, listed, err
 		},
 	}

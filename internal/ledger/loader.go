@@ -313,6 +313,8 @@ func (c *cache) hasOp(op *store.Op, hash uint64, missing *missingKeys) bool {
 	case op.Kind == store.KindRename:
 		_, hasTarget := c.hasName(t, op.Options.NewName, store.Hash(op.Tenant, op.Options.NewName), missing)
 		ok = ok && hasTarget
+	case op.Kind == store.KindQuota:
+		ok = c.hasQuotaData(op, t, missing) && ok
 	case e == nil:
 	case readsItem(op, e.kind):
 		_, ok = c.hasItem(c.setOf(e), op.Member, missing)
@@ -393,7 +395,8 @@ func (c *cache) hasID(op *store.Op, hash uint64, t *tenant, missing *missingKeys
 // resident is a faster form of hasOp that avoids loading the name's cache entry, and so has rare false
 // positives. It also returns the name's likely cache index, or noHint.
 func (c *cache) resident(op *store.Op, hash uint64) (index uint32, ok bool) {
-	usesOnlyName := op.Member == "" && !op.Kind.Accepts(store.ArgNewName|store.ArgFieldList) && !isCall(op)
+	usesOnlyName := op.Member == "" && !op.Kind.Accepts(store.ArgNewName|store.ArgFieldList) && !isCall(op) &&
+		op.Kind != store.KindQuota
 	if t := c.cachedTenant(op.Tenant); t != nil && usesOnlyName {
 		if index, ok = c.names.candidate(hash); ok {
 			return index, op.Options == nil || c.hasID(op, hash, t, nil)

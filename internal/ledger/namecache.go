@@ -18,7 +18,8 @@ type nameState struct {
 	fraction uint64 // the fraction of value
 	revision uint64
 	expireAt int64          // log time, or 0 for no expiry
-	set      uint64         // set ID, or 0 for a counter
+	set      uint64         // set ID, or 0 for a name without members
+	packed   string         // the value of a store.KindPacked
 	kind     store.NameKind // KindNone: the name is known to be absent
 }
 
@@ -65,7 +66,7 @@ const (
 	entryTracked
 )
 
-// entryExtra holds the fields that only item sets, hashes, expiring names and counters with a fraction need.
+// entryExtra holds the fields that only item sets, hashes, packed values, expiring names and counters with a fraction need.
 type entryExtra struct {
 	expireAt int64
 	set      uint64
@@ -73,6 +74,7 @@ type entryExtra struct {
 	// indexedExpiry is the name's time in the expiry index, or 0 for none. It already reflects
 	// the running checkpoint.
 	indexedExpiry int64
+	packed        uint32 // index in nameCache.packed plus 1, or 0 for none
 }
 
 // owner is the tenant and keyspace that cache entries belong to. Entries refer to it by index, to
@@ -86,9 +88,9 @@ type owner struct {
 
 // Estimated memory costs.
 const (
-	entryBytes    = 80 // includes the entry's share of the hash index
-	extraBytes    = 32
-	longNameBytes = 24 // string header and allocator rounding
+	entryBytes  = 80 // includes the entry's share of the hash index
+	extraBytes  = 40
+	stringBytes = 24 // string header and allocator rounding
 	// ownerBytes is the cost of a tenant that has cache entries, excluding its name.
 	ownerBytes = 300
 )
@@ -103,6 +105,7 @@ type nameCache struct {
 	entries         slab[cacheEntry]
 	extras          slab[entryExtra]
 	longNames       slab[string]
+	packed          slab[string]
 	owners          []owner // index 0 is unused
 	ownerByKeyspace map[uint64]uint32
 	freeOwners      []uint32
@@ -249,6 +252,9 @@ func (c *nameCache) state(e *cacheEntry) nameState {
 	if e.extra != 0 {
 		extra := c.extras.at(e.extra - 1)
 		s.expireAt, s.set, s.fraction = extra.expireAt, extra.set, extra.fraction
+		if extra.packed != 0 {
+			s.packed = *c.packed.at(extra.packed - 1)
+		}
 	}
 	return s
 }
@@ -256,9 +262,27 @@ func (c *nameCache) state(e *cacheEntry) nameState {
 func (c *nameCache) setState(e *cacheEntry, s nameState) {
 	c.owners[e.owner].names += countIfExists(s.kind) - countIfExists(e.kind)
 	e.value, e.revision, e.kind = s.value, s.revision, s.kind
-	if e.extra != 0 || s.expireAt != 0 || s.set != 0 || s.fraction != 0 {
-		c.setExtra(e, entryExtra{expireAt: s.expireAt, set: s.set, fraction: s.fraction, indexedExpiry: c.extra(e).indexedExpiry})
+	if e.extra != 0 || s.expireAt != 0 || s.set != 0 || s.fraction != 0 || s.packed != "" {
+		extra := c.extra(e)
+		extra.expireAt, extra.set, extra.fraction = s.expireAt, s.set, s.fraction
+		extra.packed = c.replacePacked(extra.packed, s.packed)
+		c.setExtra(e, extra)
 	}
+}
+
+// replacePacked frees the value of an entryExtra.packed, and returns one for the new value.
+func (c *nameCache) replacePacked(old uint32, value string) uint32 {
+	if old != 0 {
+		c.bytes -= stringBytes + int64(len(*c.packed.at(old - 1)))
+		c.packed.release(old - 1)
+	}
+	if value == "" {
+		return 0
+	}
+	n := c.packed.alloc()
+	*c.packed.at(n) = value
+	c.bytes += stringBytes + int64(len(value))
+	return n + 1
 }
 
 // setValue sets the value of a counter.
@@ -328,7 +352,7 @@ func (c *nameCache) insert(hash uint64, tn *tenant, name string, s nameState) ui
 	}
 	c.setState(e, s)
 	if s.expireAt != 0 {
-		c.setExtra(e, entryExtra{expireAt: s.expireAt, set: s.set, fraction: s.fraction, indexedExpiry: s.expireAt})
+		c.extras.at(e.extra - 1).indexedExpiry = s.expireAt
 	}
 	shard.put(hash, index)
 	shard.live++
@@ -342,7 +366,7 @@ func bytesOf(e *cacheEntry) int64 {
 	if e.longName == 0 {
 		return entryBytes
 	}
-	return entryBytes + longNameBytes + int64(e.nameLen)
+	return entryBytes + stringBytes + int64(e.nameLen)
 }
 
 func (shard *indexShard) put(hash uint64, index uint32) {
@@ -387,6 +411,7 @@ func (c *nameCache) remove(index uint32) {
 	shard.live--
 	c.count--
 	c.bytes -= bytesOf(e)
+	c.replacePacked(c.extra(e).packed, "")
 	c.setExtra(e, entryExtra{})
 	if e.longName != 0 {
 		c.longNames.release(e.longName - 1)
@@ -414,6 +439,7 @@ func (c *nameCache) clear() {
 	c.entries.clear()
 	c.extras.clear()
 	c.longNames.clear()
+	c.packed.clear()
 	clear(c.owners)
 	clear(c.ownerByKeyspace)
 	c.owners, c.freeOwners, c.count, c.bytes = c.owners[:1], c.freeOwners[:0], 0, 0

@@ -124,6 +124,9 @@ func (l *Ledger) LoadBatch(b *store.Batch) error {
 // guarantees require that no Checkpoint runs from the call until the last Apply. As an exception, Apply may read
 // the items of a name if the batches can rename more than maxRenameSources other names to it; see readAhead.
 //
+// Quota requests are an exception to both. They find names in the values of others, which can take further
+// calls of Fetch. Apply may read the names that depend on an earlier request, or on its own timestamp.
+//
 // The caller must call release soon, because the cache grows meanwhile. Further calls of release do nothing.
 // After an error, release is nil and the ledger remains usable.
 func (l *Ledger) LoadBatches(ctx context.Context, batches []*store.Batch) (release func(), err error) {

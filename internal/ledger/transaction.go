@@ -23,8 +23,6 @@ type transaction struct {
 	readTime time.Duration // spent in fork.load
 	skipped  int           // removed items that listings have visited
 
-	readRemotely bool // Options.RemoteBytes grew during fork.load
-
 	// failure is the call's code once it has failed. A panic must not pass through the evaluator, which might recover it.
 	// bug holds such a panic until the evaluator has returned.
 	failure quipu.Code
@@ -60,7 +58,7 @@ func (tx *transaction) rollBack(to *callSavepoint) {
 func (tx *transaction) run(op *store.Op, evaluator store.Evaluator, maxBytes int) (fx effects, bytes int) {
 	tx.running, tx.tenant, tx.maxBytes, tx.overflow = true, op.Tenant, maxBytes, tx.fork.round.overflowCode(op)
 	tx.writes, tx.bytes, tx.readTime, tx.failure = tx.writes[:0], 0, 0, quipu.CodeOK
-	tx.skipped, tx.readRemotely = 0, false
+	tx.skipped = 0
 	tx.fork.cache.beginGroup()
 	start := tx.savepoint()
 	commit := tx.callEvaluator(evaluator)

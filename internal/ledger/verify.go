@@ -185,7 +185,7 @@ func (v *verifier) checkTenant(ctx context.Context, tenantName string, t tenantS
 
 // checkName checks a name's items or fields, and its key in the expiry index.
 func (v *verifier) checkName(tenantName string, keyspace uint64, name string, s *nameState) error {
-	if s.kind != store.KindCounter {
+	if s.kind.HasMembers() {
 		n, err := v.countItems(keyspace, s)
 		if err != nil {
 			return fmt.Errorf("%s %q of tenant %q: %w", s.kind, name, tenantName, err)

@@ -121,10 +121,10 @@ const (
 	// QuotaBatchRequests limits a batch of quota requests. It is small, because the requests that do not fit in TenantTimeSlice
 	// are logged again with the next commit.
 	QuotaBatchRequests = 100
-	// ReservationTimeout is how long a reservation holds its amount by default.
-	ReservationTimeout = 10 * time.Minute
-	// MaxReservationTimeout is the longest timeout of a reservation. It bounds the work to sum a quota's reservations.
-	MaxReservationTimeout = time.Hour
+	// ReservationTTL is how long a reservation holds its amount by default.
+	ReservationTTL = 10 * time.Minute
+	// MaxReservationTTL is the longest timeout of a reservation. It bounds the work to sum a quota's reservations.
+	MaxReservationTTL = time.Hour
 	// SettleTime is how long a reservation can be settled, and is remembered, after its timeout.
 	SettleTime = 24 * time.Hour
 	// MaxDowntime is how long a whole cluster may be down before its restart needs confirmation.

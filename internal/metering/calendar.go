@@ -10,32 +10,19 @@ import (
 	"time"
 	_ "time/tzdata" // a container image may have no time zone database
 
-	"github.com/cespare/xxhash/v2"
-
 	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/naming"
 	"github.com/quipudb/quipu/internal/store"
 )
 
-// CalendarHash holds the state that decides whether and where an event counts. Every change of that state changes the
-// hash's revision, so one watch covers all of it.
-const CalendarHash = naming.HiddenPrefix + "zone"
-
-// The fields of CalendarHash. Package usage has more, which start with "ids/".
+// The fields of naming.CalendarHash, apart from the time zone. Package usage has more, which start with "ids/".
 const (
-	// ZoneField holds a hash of the time zone's name, so that a point read identifies a zone that this process has loaded.
-	// A calendar without this field has an earlier format.
-	ZoneField = "zoneHash"
-	// zoneNamePrefix, followed by the time zone's name, is a field whose value is unused.
-	zoneNamePrefix = "zone="
-	closedField    = "closed"   // Calendar.ClosedBefore in Unix milliseconds, or 0
-	erasuresField  = "erasures" // 1 once an erasure has begun
+	closedField   = "closed"   // Calendar.ClosedBefore in Unix milliseconds, or 0
+	erasuresField = "erasures" // 1 once an erasure has begun
 )
 
 // zones maps the hash of a zone's name to its *time.Location. The time zone database bounds its size.
 var zones sync.Map
-
-func zoneHash(name string) int64 { return int64(xxhash.Sum64String(name)) }
 
 // zonePattern excludes "localtime", "posixrules" and paths such as "Asia//Tokyo", which only some machines accept.
 var zonePattern = regexp.MustCompile(`^[A-Z][\w+-]*(/[A-Z][\w+-]*){0,2}$`)
@@ -43,12 +30,12 @@ var zonePattern = regexp.MustCompile(`^[A-Z][\w+-]*(/[A-Z][\w+-]*){0,2}$`)
 // LoadZone returns an IANA time zone, such as "Europe/Berlin". For any other name it returns a *quipu.Error with
 // quipu.CodeInvalid.
 func LoadZone(name string) (*time.Location, error) {
-	if loc, ok := zones.Load(zoneHash(name)); ok && loc.(*time.Location).String() == name {
+	if loc, ok := zones.Load(naming.ZoneHash(name)); ok && loc.(*time.Location).String() == name {
 		return loc.(*time.Location), nil
 	}
 	if zonePattern.MatchString(name) && name != "Local" {
 		if loc, err := time.LoadLocation(name); err == nil {
-			zones.Store(zoneHash(name), loc)
+			zones.Store(naming.ZoneHash(name), loc)
 			return loc, nil
 		}
 	}
@@ -68,14 +55,14 @@ type Calendar struct {
 	ClosedBefore time.Time
 	// HasErasures is true if the erasure of any subject has begun.
 	HasErasures bool
-	// Revision is that of CalendarHash.
+	// Revision is that of naming.CalendarHash.
 	Revision uint64
 }
 
-// Watch returns a watch that fails if, since the read, the tenant has been deleted or a field of CalendarHash has
+// Watch returns a watch that fails if, since the read, the tenant has been deleted or a field of naming.CalendarHash has
 // changed. Every group that depends on the calendar must have this watch. The calendar must be fixed.
 func (c *Calendar) Watch() store.Watch {
-	return store.Watch{Tenant: c.Tenant, Name: CalendarHash, If: store.Precondition{Kind: store.IfRevision, Revision: c.Revision}}
+	return store.Watch{Tenant: c.Tenant, Name: naming.CalendarHash, If: store.Precondition{Kind: store.IfRevision, Revision: c.Revision}}
 }
 
 // CloseOp returns the operation that sets ClosedBefore. It must be committed with the watch.
@@ -89,18 +76,18 @@ func (c *Calendar) ErasureOp() store.Op {
 	return c.SetOp(erasuresField, 1)
 }
 
-// GetOp returns the operation that reads a field of CalendarHash.
+// GetOp returns the operation that reads a field of naming.CalendarHash.
 func (c *Calendar) GetOp(field string) store.Op {
 	return calendarOp(store.KindGetField, c.Tenant, field, 0)
 }
 
-// SetOp returns the operation that sets a field of CalendarHash. It must be committed with a watch.
+// SetOp returns the operation that sets a field of naming.CalendarHash. It must be committed with a watch.
 func (c *Calendar) SetOp(field string, value int64) store.Op {
 	return calendarOp(store.KindSetField, c.Tenant, field, value)
 }
 
 func calendarOp(kind store.Kind, tenant, field string, value int64) store.Op {
-	return store.Op{Kind: kind, Tenant: tenant, Name: CalendarHash, Member: field, Value: quipu.Int(value)}
+	return store.Op{Kind: kind, Tenant: tenant, Name: naming.CalendarHash, Member: field, Value: quipu.Int(value)}
 }
 
 var errOldFormat = &quipu.Error{Code: quipu.CodeWrongKind, Message: "the tenant's usage history and quotas are in the format of an " +
@@ -109,7 +96,7 @@ var errOldFormat = &quipu.Error{Code: quipu.CodeWrongKind, Message: "the tenant'
 // ReadCalendar returns a tenant's calendar. It writes nothing.
 func ReadCalendar(ctx context.Context, r store.Reader, cfg *Config, tenant string) (*Calendar, error) {
 	get := func(field string) store.Op { return calendarOp(store.KindGetField, tenant, field, 0) }
-	results, err := ReadAll(ctx, r, get(ZoneField), get(closedField), get(erasuresField))
+	results, err := ReadAll(ctx, r, get(naming.ZoneField), get(closedField), get(erasuresField))
 	if errors.Is(err, quipu.ErrWrongKind) {
 		return nil, errOldFormat
 	} else if err != nil {
@@ -139,16 +126,16 @@ func storedZone(ctx context.Context, r store.Reader, tenant string, hash int64) 
 		return loc.(*time.Location), nil
 	}
 	var name string
-	req := store.ListRequest{Target: store.ListItems, Kind: store.KindHash, Tenant: tenant, Name: CalendarHash, Prefix: zoneNamePrefix}
+	req := store.ListRequest{Target: store.ListItems, Kind: store.KindHash, Tenant: tenant, Name: naming.CalendarHash, Prefix: naming.ZoneNamePrefix}
 	err = Scan(ctx, r, req, func(e *store.ListEntry) error {
-		name = e.Name[len(zoneNamePrefix):]
+		name = e.Name[len(naming.ZoneNamePrefix):]
 		return nil
 	})
 	if err != nil {
 		return nil, err
 	}
 	// The name is missing if the tenant is being deleted. Another node may also have a newer database.
-	if loc, err = LoadZone(name); err != nil || zoneHash(name) != hash {
+	if loc, err = LoadZone(name); err != nil || naming.ZoneHash(name) != hash {
 		return nil, &quipu.Error{Code: quipu.CodeNotReady, Message: fmt.Sprintf("this node cannot load the tenant's time zone %q", name)}
 	}
 	return loc, nil
@@ -156,15 +143,13 @@ func storedZone(ctx context.Context, r store.Reader, tenant string, hash int64) 
 
 // FixCalendar returns a fixed calendar. A tenant that has no time zone gets cfg.TimeZone. The call is idempotent.
 func FixCalendar(ctx context.Context, b Backend, cfg *Config, tenant string) (*Calendar, error) {
-	set := func(field string, value int64) store.Op { return calendarOp(store.KindSetField, tenant, field, value) }
-	absent := store.Watch{Tenant: tenant, Name: CalendarHash, If: store.Precondition{Kind: store.IfAbsent}}
+	absent := store.Watch{Tenant: tenant, Name: naming.CalendarHash, If: store.Precondition{Kind: store.IfAbsent}}
 	for {
 		c, err := ReadCalendar(ctx, b, cfg, tenant)
 		if err != nil || c.Fixed {
 			return c, err
 		}
-		name := c.Location.String()
-		ops := []store.Op{set(ZoneField, zoneHash(name)), set(zoneNamePrefix+name, 0), set(closedField, 0), set(erasuresField, 0)}
+		ops := store.FixZoneOps(tenant, c.Location.String())
 		if _, err = Commit(ctx, b, ops, absent); err != nil && !errors.Is(err, quipu.ErrPrecondition) {
 			return nil, err
 		}

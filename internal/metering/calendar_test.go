@@ -84,8 +84,8 @@ func TestCalendarWatch(t *testing.T) {
 func TestUnknownStoredZone(t *testing.T) {
 	b := newBackend(t)
 	if _, err := Commit(t.Context(), b, []store.Op{
-		calendarOp(store.KindSetField, "t", ZoneField, zoneHash("Mars/Olympus")),
-		calendarOp(store.KindSetField, "t", zoneNamePrefix+"Mars/Olympus", 0),
+		calendarOp(store.KindSetField, "t", naming.ZoneField, naming.ZoneHash("Mars/Olympus")),
+		calendarOp(store.KindSetField, "t", naming.ZoneNamePrefix+"Mars/Olympus", 0),
 	}); err != nil {
 		t.Fatal(err)
 	}
@@ -97,8 +97,8 @@ func TestUnknownStoredZone(t *testing.T) {
 // TestOldFormat checks that a tenant whose event IDs and rollups have other names does not look like a new tenant.
 func TestOldFormat(t *testing.T) {
 	for _, old := range []store.Op{
-		{Kind: store.KindSet, Tenant: "t", Name: CalendarHash, Value: quipu.Int(zoneHash("UTC"))},
-		calendarOp(store.KindSetField, "t", "zone", zoneHash("UTC")),
+		{Kind: store.KindSet, Tenant: "t", Name: naming.CalendarHash, Value: quipu.Int(naming.ZoneHash("UTC"))},
+		calendarOp(store.KindSetField, "t", "zone", naming.ZoneHash("UTC")),
 	} {
 		b := newBackend(t)
 		if _, err := Commit(t.Context(), b, []store.Op{old}); err != nil {

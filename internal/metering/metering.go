@@ -10,7 +10,7 @@
 //	b/      rollups (rollup.go)
 //	e/      event IDs and deadlines (package usage)
 //	o/      OTLP streams and points (package otlp)
-//	q/      quotas and reservations (package quota, which writes with calls instead of groups)
+//	q/      quotas and reservations (package quota, which has an operation of its own)
 //	s/      scrape markers (package scrape)
 //	u/      rollups and packed sums of subjects (rollup.go, sums.go)
 //	x/      erasures of subjects (package usage)

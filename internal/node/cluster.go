@@ -12,7 +12,6 @@ import (
 	"github.com/quipudb/quipu/internal/api/respapi"
 	"github.com/quipudb/quipu/internal/api/respapi/cursor"
 	"github.com/quipudb/quipu/internal/background"
-	"github.com/quipudb/quipu/internal/metering/quota"
 	"github.com/quipudb/quipu/internal/network/peer"
 	"github.com/quipudb/quipu/internal/raftstore"
 	"github.com/quipudb/quipu/internal/raftstore/datadir"
@@ -126,7 +125,7 @@ func (n *Node) openRaftStore(ctx context.Context) error {
 		RequestIDRetention: n.cfg.RequestIDRetention, MaxClockSkew: n.cfg.MaxClockSkew, MaxDowntime: n.cfg.MaxDowntime,
 		HealthInterval: n.cfg.HealthInterval, DeadAfter: n.cfg.DeadAfter, Build: n.cfg.Version,
 		ClockOffset: n.cfg.ClockOffset, ObserveWrite: n.metrics.observeWrite, Fatal: n.fail, Logger: n.logger,
-		HTTPAddr: http, RESPAddr: resp, Evaluator: quota.Evaluator{Next: respapi.NewEvaluator(memory.ScriptCache, n.logger)},
+		HTTPAddr: http, RESPAddr: resp, Evaluator: respapi.NewEvaluator(memory.ScriptCache, n.logger),
 		ExpectedCluster: n.cfg.Cluster.ExpectedID, TrustWallClock: n.cfg.TrustWallClock,
 	}
 

@@ -14,7 +14,6 @@ import (
 	"github.com/quipudb/quipu/internal/api/respapi/cursor"
 	"github.com/quipudb/quipu/internal/background"
 	"github.com/quipudb/quipu/internal/limit"
-	"github.com/quipudb/quipu/internal/metering/quota"
 	"github.com/quipudb/quipu/internal/pool"
 	"github.com/quipudb/quipu/internal/raftstore/datadir"
 	"github.com/quipudb/quipu/internal/tablestore"
@@ -81,7 +80,7 @@ func (n *Node) joinTableStore(ctx context.Context, t table.Table) (*tablestore.S
 		FailureTimeout: n.cfg.FailureTimeout, Deadline: n.cfg.Deadline,
 		RequestIDRetention: n.cfg.RequestIDRetention, MaxClockSkew: n.cfg.MaxClockSkew,
 		CacheBytes: memory.NameCache, BlockCacheBytes: memory.BlockCache, OverlayBytes: memory.Overlay, Now: n.cfg.now, Logger: n.logger,
-		Evaluator: quota.Evaluator{Next: respapi.NewEvaluator(memory.ScriptCache, n.logger)},
+		Evaluator: respapi.NewEvaluator(memory.ScriptCache, n.logger),
 	}
 	if err := n.openLeases(clusterID(t)); err != nil {
 		return nil, err

@@ -2,8 +2,8 @@ package pool
 
 import (
 	"context"
+	"time"
 
-	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/reuse"
 	"github.com/quipudb/quipu/internal/store"
 )
@@ -30,52 +30,32 @@ func (p *Pool) Do(ctx context.Context, ops []store.Op, groups []store.Group, res
 	c := p.calls.Get().(*call)
 	c.Ops, c.Groups = ops, groups
 	c.Deadline, _ = ctx.Deadline()
+	first, _ := ctx.Value(firstSubmissionKey{}).(*firstSubmission)
+	if first != nil && first.arrival != 0 {
+		c.Resubmitted, c.Requests = true, -1
+		c.arrival, c.expiresAt = first.arrival, first.expiresAt
+	}
 	p.submitAndWait(ctx, &c.Submission, c.done)
+	if first != nil {
+		*first = firstSubmission{c.arrival, c.expiresAt}
+	}
 	copy(results, c.Results)
 	p.release(c)
 }
 
-// Call is like Do for deferrable [store.KindCall] operations of one tenant, and also returns their replies. The calls run in
-// order, in as many commits as they need: Call submits deferred calls again.
-func (p *Pool) Call(ctx context.Context, ops []store.Op) (results []store.Result, replies []string) {
-	results, replies = make([]store.Result, len(ops)), make([]string, len(ops))
-	pending := make([]int, len(ops)) // indexes of ops
-	for i := range pending {
-		pending[i] = i
-	}
-	c := newCall().(*call)
-	c.Ops = make([]store.Op, 0, len(ops))
-	c.Deadline, _ = ctx.Deadline()
-	maxBytes := min(p.entryBytes, p.cfg.QueueBytes) / 2 // leaves room for the effects
-	for len(pending) > 0 && c.failure == quipu.CodeOK {
-		c.Ops = c.Ops[:0]
-		bytes := 0
-		for _, i := range pending {
-			bytes += store.MaxEncodedOpSize(&ops[i])
-			if bytes > maxBytes && len(c.Ops) > 0 {
-				break
-			}
-			c.Ops = append(c.Ops, ops[i])
-		}
-		p.submitAndWait(ctx, &c.Submission, c.done)
-		var deferred []int
-		for j, i := range pending[:len(c.Ops)] {
-			results[i], replies[i] = c.Results[j], c.Reply(j)
-			if results[i].Code == store.CodeDeferred {
-				deferred = append(deferred, i)
-			}
-		}
-		pending = append(deferred, pending[len(c.Ops):]...)
-		c.Resubmitted, c.Requests = true, -1
-	}
-	// After a submission has failed as a whole, later calls are not sent, because they would overtake its retry.
-	for _, i := range pending {
-		results[i] = store.Result{Code: c.failure}
-		if c.failure == quipu.CodeUnknown {
-			results[i].Code = quipu.CodeDeadline // this call is certainly not applied
-		}
-	}
-	return results, replies
+// WithResubmission returns a context for a request that may need several commits. Its calls of Do after
+// the first are like [Submission.Resubmitted], and do not count as requests. They must be sequential,
+// and for one tenant.
+func WithResubmission(ctx context.Context) context.Context {
+	return context.WithValue(ctx, firstSubmissionKey{}, new(firstSubmission))
+}
+
+type firstSubmissionKey struct{}
+
+// firstSubmission is zero until a submission has been queued.
+type firstSubmission struct {
+	arrival   uint64
+	expiresAt time.Duration
 }
 
 // submitAndWait submits s and waits until s.Done signals on done. It cancels s if ctx is done first.
@@ -95,6 +75,8 @@ func (p *Pool) submitAndWait(ctx context.Context, s *Submission, done <-chan str
 
 func (p *Pool) release(c *call) {
 	c.Ops, c.Groups = nil, nil
+	c.Resubmitted, c.Requests, c.arrival = false, 0, 0
+	clear(c.Results)
 	if cap(c.Results) > reuse.MaxLen {
 		c.Results, c.hashes, c.hints = nil, nil, nil
 	}

@@ -162,9 +162,6 @@ func (ib *inflightBatch) deliverResults(b *store.Batch) (delivered int) {
 		refs := ib.refs[w.firstRef:]
 		for j := range s.Ops {
 			s.Results[j] = b.Result(refs[j], s.Ops[j].Value.Floor())
-			if s.Ops[j].Kind == store.KindCall {
-				s.setReply(j, b.Reply(refs[j]))
-			}
 			if s.Results[j].Replayed {
 				replayed++
 			}

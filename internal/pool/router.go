@@ -125,11 +125,6 @@ func (r *Router) Do(ctx context.Context, ops []store.Op, groups []store.Group, r
 	r.commitSplit(ctx, &Submission{Ops: ops, Groups: groups, Deadline: deadline, Results: results})
 }
 
-// Call is like [Pool.Call]. ops must not be empty.
-func (r *Router) Call(ctx context.Context, ops []store.Op) (results []store.Result, replies []string) {
-	return r.pools[r.shardOf(ops[0].Tenant)].Call(ctx, ops)
-}
-
 // Stale returns a reader of every shard's local state, and the age of the oldest state.
 func (r *Router) Stale() (store.Reader, time.Duration) {
 	var oldest time.Duration

@@ -15,7 +15,6 @@ type piece struct {
 	indexes []int // the position of each operation in the submission
 	bytes   int
 	results []store.Result
-	replies []string
 }
 
 // isDropAll reports whether the piece is one shard's copy of a KindDropAll, which never shares a piece.
@@ -44,9 +43,6 @@ func (r *Router) commitSplit(ctx context.Context, s *Submission) {
 					mergeDropAll(&s.Results[index], p.results[i])
 				} else {
 					s.Results[index] = p.results[i]
-				}
-				if len(p.replies) > 0 {
-					s.setReply(index, p.replies[i])
 				}
 			}
 		}
@@ -125,7 +121,7 @@ func (r *Router) commitPieces(ctx context.Context, shard int, pieces []*piece, t
 		} else {
 			pool.completeWithCode(s, failure)
 		}
-		p.results, p.replies, failure = s.Results, s.Replies, s.failure
+		p.results, failure = s.Results, s.failure
 	}
 }
 

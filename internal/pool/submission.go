@@ -5,7 +5,6 @@ import (
 	"time"
 
 	"github.com/quipudb/quipu/clients/go/quipu"
-	"github.com/quipudb/quipu/internal/reuse"
 	"github.com/quipudb/quipu/internal/store"
 )
 
@@ -26,13 +25,11 @@ type Submission struct {
 	// Deadline is when the submission expires. If it is zero, Config.Deadline applies.
 	Deadline time.Time
 	// Resubmitted keeps the deadline and the place in the queue that the submission had when it was last submitted. It is
-	// for calls that the store has deferred, so that a tenant's callers take turns.
+	// for operations that the store has deferred, so that a tenant's callers take turns.
 	Resubmitted bool
 	// Results has one element per operation when Done is called. If the whole submission failed, every
 	// element has the same code. The slice is reused if it has enough capacity.
 	Results []store.Result
-	// Replies is either empty or has one element per operation when Done is called. Use Reply to read it.
-	Replies []string
 	// Done is called exactly once, perhaps before Submit returns, on any
 	// goroutine. It must not block and may call Submit.
 	Done func(*Submission)
@@ -58,21 +55,6 @@ const smallBytes = 32 << 10
 
 func (s *Submission) isLarge() bool { return s.bytes > smallBytes }
 
-// Reply returns the reply of the [store.Call] at index i of Ops, or "" if it has none.
-func (s *Submission) Reply(i int) string {
-	if len(s.Replies) == 0 {
-		return ""
-	}
-	return s.Replies[i]
-}
-
-func (s *Submission) setReply(i int, reply string) {
-	if len(s.Replies) == 0 {
-		s.Replies = append(s.Replies, make([]string, len(s.Ops))...)
-	}
-	s.Replies[i] = reply
-}
-
 // fillResults sets every result to the given code.
 func (s *Submission) fillResults(code quipu.Code) {
 	s.failure = code
@@ -82,9 +64,8 @@ func (s *Submission) fillResults(code quipu.Code) {
 	}
 }
 
-// resizeResults prepares Results for one result per operation, and empties Replies.
+// resizeResults prepares Results for one result per operation.
 func (s *Submission) resizeResults() {
-	s.Replies = reuse.Reset(s.Replies)
 	if cap(s.Results) < len(s.Ops) {
 		s.Results = make([]store.Result, len(s.Ops))
 	}

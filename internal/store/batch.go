@@ -89,8 +89,6 @@ type RecordResult struct {
 	// Overflows lists the adds of a coalesced record that were rejected with CodeOverflow, or is nil.
 	// It is a pointer to keep a RecordResult small.
 	Overflows *Overflows
-	// Reply is the reply of a [Call] whose code is CodeOK or CodeAborted. It does not alias the batch.
-	Reply string
 }
 
 // OpRef locates an operation in a batch. Batch.Result uses it to derive the operation's result from
@@ -122,7 +120,7 @@ func (b *Batch) Reset() {
 const maxRetainedArenaBytes = 4 << 20
 
 // Allowances for encoded sizes, in bytes. Nodes of different releases must agree on these values, because a shard's
-// owner checks Batch.Bytes.
+// owner checks Batch.Bytes, and the size of a KindQuota limits what it may write.
 const (
 	recordOverhead  = 48 // a record, excluding its strings and options
 	optionsOverhead = 72 // a record's options, excluding their strings
@@ -262,9 +260,6 @@ func (b *Batch) Result(ref OpRef, value int64) Result {
 	return res
 }
 
-// Reply returns the reply of a call after the store has completed the batch with CodeOK.
-func (b *Batch) Reply(ref OpRef) string { return b.Results[ref.record].Reply }
-
 // copyString copies s into the arena.
 func (b *Batch) copyString(s string) string {
 	if len(s) == 0 {
@@ -343,6 +338,8 @@ func MaxEncodedOpSize(op *Op) int {
 		n += recordOverhead * max(countNames(Payload(op))-1, 0)
 	case KindRename:
 		n += renameCost
+	case KindQuota:
+		n += int(op.Value.Floor())
 	case KindAddCells:
 		payloadBytes := len(Payload(op)) // counted below
 		n += fieldListSize(op.Kind, int(op.Value.Floor()), payloadBytes) - payloadBytes

@@ -19,7 +19,7 @@ import (
 //	Name     the first of Names, or "". It is the scope of the request ID.
 //	Options  the payload, which is the result of Append, and optionally a request ID with a fingerprint (see SetFingerprint)
 //
-// The result has CodeOK if the procedure committed, and CodeAborted if it did not. RecordResult.Reply holds its reply in
+// The result has CodeOK if the procedure committed, and CodeAborted if it did not. Result.Reply holds its reply in
 // both cases. A retry with the request ID of a committed call gets the original reply, and is not evaluated. With any
 // other code, there is no reply. CodeTooLarge means that the writes or the reply exceeded a limit. Of the other parts of
 // the result, only Replayed, Revision and Now are meaningful.
@@ -37,7 +37,8 @@ type Call struct {
 }
 
 // CodeDeferred means that a deferrable call was not applied, because its tenant has used its allowance in the commit. The tenant's
-// later deferrable calls in the batch are not applied either. The caller should submit them again. Clients never see this code.
+// later deferrable calls in the batch are not applied either. The caller should submit them again. A KindQuota can be
+// deferred too; see package quotarules. Clients never see this code.
 const CodeDeferred quipu.Code = 63
 
 // MarkDeferrable sets Deferrable in an encoded call.
@@ -98,14 +99,6 @@ type Evaluator interface {
 	//
 	// A store may evaluate a call more than once, on different nodes. It logs at most one of the outcomes.
 	Evaluate(dst []byte, tenant string, call *Call, tx Tx) (reply []byte, commit bool)
-}
-
-// DryRunner is an Evaluator that lets the store evaluate some calls in advance, only to load the data that they read.
-// Dry runs are concurrent, their writes fail, and their outcomes are discarded.
-type DryRunner interface {
-	Evaluator
-	// AllowsDryRun reports whether the call's procedure is trusted, and much faster than a read of the database.
-	AllowsDryRun(call *Call) bool
 }
 
 // Tx is a procedure's private view of its tenant. Log time stands still during a call.

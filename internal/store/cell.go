@@ -32,7 +32,7 @@ func AppendCell(dst []byte, c Cell) []byte {
 // CutCell decodes the cell at the start of data, and returns the remaining data. ok is false if data
 // is empty or malformed.
 func CutCell(data string) (c Cell, rest string, ok bool) {
-	index, rest, ok := cutUvarint(data)
+	index, rest, ok := CutUvarint(data)
 	if !ok || index > math.MaxUint16 {
 		return Cell{}, "", false
 	}
@@ -42,18 +42,19 @@ func CutCell(data string) (c Cell, rest string, ok bool) {
 
 // CutDecimal is like CutCell for the encoding of AppendDecimal.
 func CutDecimal(data string) (d quipu.Decimal, rest string, ok bool) {
-	zigzag, rest, ok := cutUvarint(data)
+	zigzag, rest, ok := CutUvarint(data)
 	if !ok {
 		return d, "", false
 	}
-	fraction, rest, ok := cutUvarint(rest)
+	fraction, rest, ok := CutUvarint(rest)
 	if !ok || fraction >= quipu.FractionScale {
 		return d, "", false
 	}
 	return quipu.NewDecimal(int64(zigzag>>1)^-int64(zigzag&1), fraction), rest, true
 }
 
-func cutUvarint(data string) (v uint64, rest string, ok bool) {
+// CutUvarint is like CutCell for the encoding of binary.AppendUvarint.
+func CutUvarint(data string) (v uint64, rest string, ok bool) {
 	v, n := binary.Uvarint(unsafe.Slice(unsafe.StringData(data), len(data)))
 	if n <= 0 {
 		return 0, "", false

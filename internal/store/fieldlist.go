@@ -86,7 +86,7 @@ func Fields(op *Op) iter.Seq2[string, Cell] {
 }
 
 func cutEntry(data string) (field string, c Cell, rest string, ok bool) {
-	size, data, ok := cutUvarint(data)
+	size, data, ok := CutUvarint(data)
 	if !ok || size == 0 || size > uint64(min(len(data), MaxListFieldBytes)) {
 		return "", Cell{}, "", false
 	}

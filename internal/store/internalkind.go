@@ -21,11 +21,22 @@ const (
 	// KindAddCells adds to fields of a KindSums, and to one cell of each. It fails with CodeOverflow
 	// if a field or a cell would overflow, or if a field would have more than MaxCells cells.
 	KindAddCells
+
+	// KindQuota is a write to the quotas of a tenant. Package quotarules defines its payload, its codes
+	// and its Result.Reply. Op.Name is only the scope of its request ID. Op.Value, up to MaxQuotaRoom,
+	// is added to its MaxEncodedOpSize.
+	KindQuota
+	// KindGetPacked reads a KindPacked into Result.Reply. It is only for Reader.Read, because a batch
+	// reserves no space for the value.
+	KindGetPacked
 )
+
+// MaxQuotaRoom is far more than any quota request needs.
+const MaxQuotaRoom = 1 << 20
 
 // IsInternal reports whether k is one of the internal kinds.
 func IsInternal(k Kind) bool {
-	return k == KindSweep || k == KindCall || k == KindEffects || k.Accepts(ArgFieldList)
+	return k == KindSweep || KindCall <= k && k <= KindGetPacked
 }
 
 // Payload returns the encoded arguments of an internal operation, or "" if it has none.

@@ -101,6 +101,8 @@ var kinds = [...]kindInfo{
 	KindInsertFields:  {name: "insertFields", on: KindHash, creates: true, args: ArgName | ArgFieldList},
 	KindRequireAbsent: {name: "requireAbsent", on: KindHash, read: true, args: ArgName | ArgFieldList},
 	KindAddCells:      {name: "addCells", on: KindSums, creates: true, args: ArgName | ArgFieldList | ArgExpiry},
+	KindQuota:         {name: "quota", args: ArgName},
+	KindGetPacked:     {name: "getPacked", on: KindPacked, read: true, args: ArgName},
 }
 
 // info returns the description of k, which is empty if k is invalid.
@@ -153,9 +155,15 @@ const (
 	// always equals their sum. Only KindAddCells adds to it. It accepts KindGetField and KindRemoveField,
 	// and can expire or be deleted, but it cannot be renamed or replaced.
 	KindSums
+	// KindPacked holds a packed value: a short string that only KindQuota writes. Other operations can
+	// read or delete the name, but cannot rename it, replace it or change its expiry.
+	KindPacked
 )
 
-// String returns "none", "counter", "set", "hash" or "sums".
+// HasMembers reports whether a name of this kind has items or fields.
+func (k NameKind) HasMembers() bool { return k == KindItems || k == KindHash || k == KindSums }
+
+// String returns "none", "counter", "set", "hash", "sums" or "packed".
 func (k NameKind) String() string {
 	switch k {
 	case KindCounter:
@@ -166,6 +174,8 @@ func (k NameKind) String() string {
 		return "hash"
 	case KindSums:
 		return "sums"
+	case KindPacked:
+		return "packed"
 	default:
 		return "none"
 	}

@@ -61,7 +61,7 @@ type Options struct {
 
 	// Payload holds the arguments of an internal operation, in a format that depends on its kind.
 	Payload string
-	// Fingerprint identifies the request of a call. A retry must have the same fingerprint.
+	// Fingerprint identifies the request of a call or a KindQuota. A retry must have the same fingerprint.
 	Fingerprint uint64
 }
 

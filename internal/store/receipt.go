@@ -10,10 +10,8 @@ import (
 type Receipt struct {
 	// Fingerprint identifies the original operation. See Matches.
 	Fingerprint uint64
-	// Result is the original result.
+	// Result is the original result. Its reply has at most limit.StoredReplyBytes.
 	Result Result
-	// Reply is the original reply of a [Call]. It has at most limit.StoredReplyBytes.
-	Reply string
 }
 
 // isReceiptCode reports whether a receipt can have code c. See Options.StoreRejection.
@@ -40,7 +38,7 @@ func NewReceipt(op *Op, r Result) Receipt {
 // use it to distinguish a retry from a different operation with the same ID. Fingerprints are stored,
 // so the computation must never change.
 func Fingerprint(op *Op) uint64 {
-	if op.Kind == KindCall || op.Kind == KindEffects {
+	if op.Kind == KindCall || op.Kind == KindEffects || op.Kind == KindQuota {
 		return op.Options.Fingerprint
 	}
 	var buf [128]byte

@@ -34,6 +34,9 @@ type Result struct {
 	ExpireAt int64
 	// Now is the log time at which the operation ran, in milliseconds since the Unix epoch.
 	Now int64
+	// Reply is the reply of a [Call] or a KindQuota, or the value that KindGetPacked has read. It does
+	// not alias the batch.
+	Reply string
 }
 
 // Delta returns Value minus Old, which is the amount that an add has added. It differs from Op.Value if the add

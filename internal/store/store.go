@@ -148,6 +148,8 @@ type ListEntry struct {
 	ExpireAt int64 // log time in milliseconds, or 0 for no expiry
 	// Cells holds the encoded cells of a field of KindSums, by ascending index. See CutCell.
 	Cells string
+	// Packed is the value of a KindPacked.
+	Packed string
 }
 
 // AsError converts err to a *quipu.Error. An error without a code becomes CodeDeadline if it is a context timeout, and

@@ -141,7 +141,7 @@ func seed(b Backend) {
 // seedReservation gives the tenant t the reservation r.
 func seedReservation(b Backend) {
 	quotas := []quota.Quota{{Name: "seeded", Step: metering.Total, Limit: quipu.Int(1), Amount: quipu.Int(1)}}
-	req := quota.Request{Action: quota.Reserve, ReservationID: "r", Quotas: quotas, TimeoutMs: 60_000}
+	req := quota.Request{Action: quota.Reserve, ReservationID: "r", Quotas: quotas, TTLMs: 60_000}
 	quota.Service{Backend: b, Config: new(metering.Config)}.Do(context.Background(), "t", req)
 }
 

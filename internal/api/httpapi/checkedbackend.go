@@ -65,18 +65,6 @@ func (b checkedBackend) Do(ctx context.Context, ops []store.Op, groups []store.G
 	b.backend.Do(ctx, ops, groups, results)
 }
 
-func (b checkedBackend) Call(ctx context.Context, ops []store.Op) ([]store.Result, []string) {
-	a := currentAccess(ctx)
-	for i := range ops {
-		if err := a.require(auth.TenantWrite, ops[i].Tenant); err != nil {
-			results := make([]store.Result, len(ops))
-			store.FailAll(results, err)
-			return results, make([]string, len(ops))
-		}
-	}
-	return b.backend.Call(ctx, ops)
-}
-
 func (b checkedBackend) AtomicLimits() pool.AtomicLimits { return b.backend.AtomicLimits() }
 
 func (b checkedBackend) Stale() (store.Reader, time.Duration) {

@@ -34,11 +34,6 @@ func (f failStopBackend) Do(ctx context.Context, ops []store.Op, groups []store.
 	f.Backend.Do(ctx, ops, groups, results)
 }
 
-func (f failStopBackend) Call(ctx context.Context, ops []store.Op) ([]store.Result, []string) {
-	defer f.crashOnPanic()
-	return f.Backend.Call(ctx, ops)
-}
-
 func (f failStopBackend) Read(ctx context.Context, ops []store.Op, results []store.Result) error {
 	defer f.crashOnPanic()
 	return f.Backend.Read(ctx, ops, results)

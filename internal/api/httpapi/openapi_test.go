@@ -14,7 +14,6 @@ import (
 
 	"github.com/danielgtaylor/huma/v2"
 
-	"github.com/quipudb/quipu/internal/metering/quota"
 	"github.com/quipudb/quipu/internal/pool"
 	"github.com/quipudb/quipu/internal/store"
 	"github.com/quipudb/quipu/internal/testutil/memstore"
@@ -161,7 +160,7 @@ func exampleStatus(context.Context) wire.NodeStatus {
 // fullConfig returns a configuration with an empty store and all documented routes enabled.
 func fullConfig(t *testing.T) Config {
 	t.Helper()
-	memStore := memstore.New(memstore.Config{Evaluator: quota.Evaluator{}})
+	memStore := memstore.New(memstore.Config{})
 	p, err := pool.New(pool.Config{Store: memStore})
 	if err != nil {
 		t.Fatal(err)

@@ -28,7 +28,7 @@ const (
 // quotaAPI serves quotas and reservations.
 type quotaAPI struct {
 	*executor
-	quotas quota.Service
+	quotas *quota.Service
 }
 
 // stepParam identifies a quota, together with the name in the path.
@@ -200,7 +200,7 @@ func (a quotaAPI) handleListQuotas(w http.ResponseWriter, r *http.Request) error
 		return err
 	}
 	return a.serveQuota(w, r, store.KindStat, func(ctx context.Context, _ string) (any, error) {
-		quotas, next, err := a.quotas.ListByShare(ctx, req, minShare)
+		quotas, next, err := a.quotas.List(ctx, req, minShare)
 		return quotasJSON{quotas, pageBefore(next)}, err
 	})
 }
@@ -255,7 +255,7 @@ func (a quotaAPI) handleScrapeQuotas(w http.ResponseWriter, r *http.Request) err
 	req := store.ListRequest{Tenant: r.PathValue("tenant"), Prefix: r.URL.Query().Get(prefixParam.name), Limit: limit.ListPage}
 	var all []quipu.QuotaStatus
 	readPage := func(ctx context.Context, _ string) error {
-		quotas, next, err := a.quotas.ListByShare(ctx, req, minShare)
+		quotas, next, err := a.quotas.List(ctx, req, minShare)
 		if err != nil {
 			return err
 		}

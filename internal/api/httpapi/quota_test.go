@@ -12,7 +12,6 @@ import (
 	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/metering"
-	"github.com/quipudb/quipu/internal/metering/quota"
 	"github.com/quipudb/quipu/internal/pool"
 	"github.com/quipudb/quipu/internal/store"
 	"github.com/quipudb/quipu/internal/testutil/memstore"
@@ -21,7 +20,7 @@ import (
 // newQuotaServer returns a server whose clock stands at 23:58:29.5 in its time zone.
 func newQuotaServer(t testing.TB, limits *limit.Tenants) *Server {
 	now := func() time.Time { return time.Date(2030, 1, 15, 18, 28, 29, 500e6, time.UTC) }
-	p, err := pool.New(pool.Config{Store: memstore.New(memstore.Config{Now: now, Evaluator: quota.Evaluator{}})})
+	p, err := pool.New(pool.Config{Store: memstore.New(memstore.Config{Now: now})})
 	if err != nil {
 		t.Fatal(err)
 	}

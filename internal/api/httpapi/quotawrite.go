@@ -156,9 +156,9 @@ func (j *consumeJSON) parse(id store.RequestID) (quota.Request, error) {
 }
 
 func (j *reserveJSON) parse(id string) (quota.Request, error) {
-	req := quota.Request{Action: quota.Reserve, ReservationID: id, TimeoutMs: limit.ReservationTimeout.Milliseconds()}
+	req := quota.Request{Action: quota.Reserve, ReservationID: id, TTLMs: limit.ReservationTTL.Milliseconds()}
 	if j.TimeoutMs != nil {
-		req.TimeoutMs = *j.TimeoutMs
+		req.TTLMs = *j.TimeoutMs
 	}
 	return parseAdmission(req, j.Quotas, j.Amount)
 }

@@ -38,9 +38,3 @@ func (b readOnlyBackend) Do(ctx context.Context, ops []store.Op, groups []store.
 	}
 	b.Backend.Do(ctx, ops, groups, results)
 }
-
-func (readOnlyBackend) Call(_ context.Context, ops []store.Op) ([]store.Result, []string) {
-	results := make([]store.Result, len(ops))
-	store.FailAll(results, quipu.ErrReadOnly)
-	return results, make([]string, len(ops))
-}

@@ -94,7 +94,7 @@ func (s *Server) routeTable() []route {
 		nameAPI{e, cfg.AllowFlush}.routes(),
 		batchAPI{e}.routes(),
 		usageAPI{e, &cfg.Metering, usage.NewRecorder(e.backend, &cfg.Metering), s.rejected}.routes(),
-		quotaAPI{e, quota.Service{Backend: e.backend, Config: &cfg.Metering}}.routes(),
+		quotaAPI{e, quota.NewService(e.backend, &cfg.Metering)}.routes(),
 		scrapeAPI{e, cfg.Backend}.routes(),
 		otlpAPI{s.otlp, cfg.Limits, e.gate}.routes(),
 		statusAPI{s.gatekeeper, cfg.Ready, cfg.Status, cfg.Cluster, cfg.ReadOnly}.routes(),

@@ -227,7 +227,7 @@ func constrainQuotas(schema func(body any) *huma.Schema) {
 		field(body, "quotas").MinItems = new(1)
 		field(body, "quotas").MaxItems = new(limit.QuotasPerRequest)
 	}
-	field(reserveJSON{}, "timeoutMs").Maximum = new(float64(limit.MaxReservationTimeout.Milliseconds()))
+	field(reserveJSON{}, "timeoutMs").Maximum = new(float64(limit.MaxReservationTTL.Milliseconds()))
 	field(settleJSON{}, "quotas").MaxItems = new(limit.QuotasPerRequest)
 	listsQuotas := object{"required": []string{"quotas"}, "properties": object{"quotas": object{"minItems": 1}}}
 	schema(settleJSON{}).Extensions = object{"anyOf": []object{requires("amount"), listsQuotas}}

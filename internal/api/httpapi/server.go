@@ -36,8 +36,6 @@ import (
 type Backend interface {
 	// Do commits ops and stores one result per operation in results.
 	Do(ctx context.Context, ops []store.Op, groups []store.Group, results []store.Result)
-	// Call commits store.KindCall operations of one tenant in order, and returns their results and replies.
-	Call(ctx context.Context, ops []store.Op) ([]store.Result, []string)
 	// AtomicLimits returns the limits on a group.
 	AtomicLimits() pool.AtomicLimits
 	store.Reader

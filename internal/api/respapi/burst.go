@@ -52,7 +52,6 @@ func (b *burst) reset() {
 	b.sub.Ops = reuse.Reset(b.sub.Ops)
 	b.sub.Groups = reuse.Reset(b.sub.Groups)
 	b.sub.Results = reuse.Reset(b.sub.Results)
-	b.sub.Replies = reuse.Reset(b.sub.Replies)
 	b.results = reuse.Reset(b.results)
 	b.replies = reuse.Reset(b.replies)
 	b.sealed = 0
@@ -71,7 +70,7 @@ func (b *burst) trim() { *b = burst{sub: pool.Submission{Done: b.sub.Done}} }
 // footprint returns the size of the burst's buffers in bytes.
 func (b *burst) footprint() int {
 	return sliceBytes(b.sub.Ops) + sliceBytes(b.sub.Groups) + sliceBytes(b.sub.Results) +
-		sliceBytes(b.sub.Replies) + sliceBytes(b.results) + sliceBytes(b.replies) +
+		sliceBytes(b.results) + sliceBytes(b.replies) +
 		sliceBytes(b.optionsSlab) + cap(b.calls)
 }
 

@@ -284,7 +284,9 @@ func renderCall(rd *renderer, r *reply, results []store.Result) {
 		rd.out.error(rd.failureText(code, r))
 		return
 	}
-	text := rd.burst.sub.Reply(r.first)
+	result := &rd.burst.sub.Results[r.first]
+	text := result.Reply
+	result.Reply = "" // only the copy is accounted for
 	start := len(rd.out.buf)
 	switch {
 	case len(text) > smallReplyBytes && !rd.reserveForReply(len(text)):
@@ -292,9 +294,6 @@ func renderCall(rd *renderer, r *reply, results []store.Result) {
 	case !rd.out.copyReply(text):
 		rd.out.buf = rd.out.buf[:start]
 		rd.out.error("UNKNOWN the reply is missing or malformed; the command may have been applied")
-	}
-	if text != "" {
-		rd.burst.sub.Replies[r.first] = "" // only the copy is accounted for
 	}
 }
 

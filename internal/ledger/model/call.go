@@ -8,7 +8,7 @@ import (
 	"github.com/quipudb/quipu/internal/store"
 )
 
-// applyCall runs a procedure directly on the model. It leaves the reply in m.reply. The model does not enforce
+// applyCall runs a procedure directly on the model. The model does not enforce
 // limit.EffectsBytes, which depends on the encoding.
 func (m *Model) applyCall(op *store.Op) store.Result {
 	res := store.Result{Now: m.time, Revision: m.opNumber}
@@ -25,11 +25,11 @@ func (m *Model) applyCall(op *store.Op) store.Result {
 	reply, commit := m.Evaluator.Evaluate(nil, op.Tenant, &call, tx{m, op.Tenant})
 	switch {
 	case !commit:
-		res.Code, m.reply = quipu.CodeAborted, string(reply)
+		res.Code, res.Reply = quipu.CodeAborted, string(reply)
 	case !op.ID().IsZero() && len(reply) > limit.StoredReplyBytes:
 		res.Code = quipu.CodeTooLarge
 	default:
-		m.reply = string(reply)
+		res.Reply = string(reply)
 		return res
 	}
 	m.restore(before)

@@ -22,13 +22,17 @@ func (c cells) encode() string {
 	return string(data)
 }
 
-// misusesSums reports whether op would replace or move packed sums. e is the entry of op's name.
-func (m *Model) misusesSums(op *store.Op, e *entry) bool {
-	if op.Kind == store.KindRename {
-		target := m.find(op.Tenant, op.Options.NewName)
-		return e.kind == store.KindSums || target != nil && target.kind == store.KindSums
+// misusesPacked reports whether op would replace or move packed sums or a packed value, or change the
+// expiry of a packed value. e is the entry of op's name.
+func (m *Model) misusesPacked(op *store.Op, e *entry) bool {
+	isPacked := func(e *entry) bool { return e != nil && (e.kind == store.KindSums || e.kind == store.KindPacked) }
+	switch op.Kind {
+	case store.KindRename:
+		return isPacked(e) || isPacked(m.find(op.Tenant, op.Options.NewName))
+	case store.KindExpire:
+		return e.kind == store.KindPacked
 	}
-	return op.Kind == store.KindSet && e.kind == store.KindSums
+	return op.Kind == store.KindSet && isPacked(e)
 }
 
 func (m *Model) requireAbsent(op *store.Op, e *entry, res store.Result) store.Result {

@@ -41,7 +41,7 @@ type Model struct {
 	incarnations      map[[16]byte]*incarnation
 	current           map[string][16]byte // latest incarnation of each node
 	maxNames          func(string) int64  // MaxNames of the batch being applied
-	reply             string              // of the operation being applied
+	quotaDeferred     bool                // the last quota request of the batch being applied was deferred
 }
 
 type tenant struct {
@@ -56,6 +56,7 @@ type entry struct {
 	items    map[string]bool
 	fields   map[string]quipu.Decimal
 	cells    map[string]cells // by field; only for packed sums
+	packed   string
 	revision uint64
 	expireAt int64
 }
@@ -75,7 +76,6 @@ type idKey struct {
 type idRecord struct {
 	op     store.Op // without the ID
 	result store.Result
-	reply  string
 }
 
 type incarnation struct {
@@ -190,7 +190,7 @@ func (m *Model) Apply(timestamp int64, id [16]byte, sequence uint64, b *store.Ba
 }
 
 func (m *Model) applyRecords(b *store.Batch) []store.RecordResult {
-	m.maxNames = b.MaxNames
+	m.maxNames, m.quotaDeferred = b.MaxNames, false
 	defer func() { m.maxNames = nil }()
 	results := make([]store.RecordResult, len(b.Records))
 	groups := b.Groups
@@ -212,7 +212,7 @@ func (m *Model) applyRecords(b *store.Batch) []store.RecordResult {
 func (m *Model) applyRecord(r *store.Record) store.RecordResult {
 	if r.Ops == 1 {
 		m.opNumber++
-		return m.applyWithReply(&r.Op)
+		return store.RecordResult{Result: m.applyOnce(&r.Op)}
 	}
 	out := store.RecordResult{}
 	first := m.opNumber + 1
@@ -252,13 +252,6 @@ func (m *Model) applyRecord(r *store.Record) store.RecordResult {
 	return out
 }
 
-// applyWithReply is like applyOnce, but also returns the reply of a call.
-func (m *Model) applyWithReply(op *store.Op) store.RecordResult {
-	m.reply = ""
-	res := m.applyOnce(op)
-	return store.RecordResult{Result: res, Reply: m.reply}
-}
-
 // applyOnce applies an operation and records its request ID, if it has one. A retry returns the
 // original result instead.
 func (m *Model) applyOnce(op *store.Op) store.Result {
@@ -270,7 +263,7 @@ func (m *Model) applyOnce(op *store.Op) store.Result {
 	case m.isIDExpired(op):
 		return m.reject(op, quipu.CodeIDExpired)
 	case status == idSameOp:
-		original.result.Replayed, m.reply = true, original.reply
+		original.result.Replayed = true
 		return original.result
 	case status == idOtherOp:
 		return m.reject(op, quipu.CodeIDReused)
@@ -335,7 +328,7 @@ func (m *Model) lookupID(op *store.Op) (idStatus, idRecord) {
 }
 
 func sameOperation(a, b *store.Op) bool {
-	if a.Kind == store.KindCall && b.Kind == store.KindCall {
+	if a.Kind == b.Kind && (a.Kind == store.KindCall || a.Kind == store.KindQuota) {
 		return store.Fingerprint(a) == store.Fingerprint(b)
 	}
 	x, y := *a.Options, *b.Options
@@ -351,9 +344,6 @@ func (m *Model) recordID(op *store.Op, res store.Result) {
 	o.ID, o.NewName = store.RequestID{}, strings.Clone(o.NewName)
 	stored := idRecord{op: store.Op{Kind: op.Kind, Member: strings.Clone(op.Member), Value: op.Value, Options: &o}, result: res}
 	store.SetPayload(&stored.op, strings.Clone(store.Payload(op)))
-	if op.Kind == store.KindCall {
-		stored.reply = m.reply
-	}
 	if id.IsUUIDv7 {
 		m.uuidIDs[key] = stored
 	} else {
@@ -409,7 +399,7 @@ func (m *Model) applyGroup(g *store.Group, records []store.Record, results []sto
 	if !g.AllOrNothing || replay {
 		for i := range records {
 			m.opNumber++
-			results[i] = m.applyWithReply(&records[i].Op)
+			results[i].Result = m.applyOnce(&records[i].Op)
 		}
 		return
 	}
@@ -582,6 +572,8 @@ func requiredKind(op *store.Op) store.NameKind {
 		return store.KindHash
 	case store.KindAddCells:
 		return store.KindSums
+	case store.KindGetPacked:
+		return store.KindPacked
 	case store.KindSet:
 		if op.Options == nil || !op.Options.Replace {
 			return store.KindCounter
@@ -614,13 +606,15 @@ func (m *Model) applyOp(op *store.Op) store.Result {
 		return m.dropAll()
 	case store.KindCall:
 		return m.applyCall(op)
+	case store.KindQuota:
+		return m.applyQuota(op)
 	}
 	if !m.meetsPrecondition(op, o.If) {
 		return m.reject(op, quipu.CodePrecondition)
 	}
 	res := m.currentResult(op)
 	e := m.find(op.Tenant, op.Name)
-	if e != nil && (!e.accepts(op, o) || m.misusesSums(op, e)) {
+	if e != nil && (!e.accepts(op, o) || m.misusesPacked(op, e)) {
 		return m.reject(op, quipu.CodeWrongKind)
 	}
 	if m.exceedsMaxNames(op) {
@@ -631,6 +625,9 @@ func (m *Model) applyOp(op *store.Op) store.Result {
 	}
 	switch op.Kind {
 	case store.KindGet, store.KindStat, store.KindCount:
+		return res
+	case store.KindGetPacked:
+		res.Reply, _ = tx{m, op.Tenant}.Get(op.Name)
 		return res
 	case store.KindHasItem, store.KindGetField:
 		res.MemberExisted = e != nil && m.hasItem(op, e)
@@ -914,7 +911,7 @@ func (m *Model) List(req store.ListRequest) store.ListPage {
 			}
 			entries = append(entries, store.ListEntry{
 				Name: name, Kind: e.kind, Value: quipu.NewDecimal(e.size(), e.value.Fraction()),
-				Revision: e.revision, ExpireAt: e.expireAt,
+				Revision: e.revision, ExpireAt: e.expireAt, Packed: e.packed,
 			})
 		}
 	}
@@ -978,9 +975,7 @@ func (m *Model) Receipts() map[ScopedID]store.Receipt {
 	for i, ids := range []map[idKey]idRecord{m.uuidIDs, m.opaqueIDs[0], m.opaqueIDs[1]} {
 		for key, stored := range ids {
 			id := store.RequestID{Key: key.key, Ordinal: key.ordinal, IsUUIDv7: i == 0}
-			receipt := store.NewReceipt(&stored.op, stored.result)
-			receipt.Reply = stored.reply
-			all[ScopedID{key.tenant, key.name, id}] = receipt
+			all[ScopedID{key.tenant, key.name, id}] = store.NewReceipt(&stored.op, stored.result)
 		}
 	}
 	return all

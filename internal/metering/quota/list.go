@@ -3,117 +3,151 @@ package quota
 import (
 	"context"
 	"math/big"
-	"slices"
 	"strings"
 
 	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/limit"
-	"github.com/quipudb/quipu/internal/metering"
+	"github.com/quipudb/quipu/internal/quotarules"
 	"github.com/quipudb/quipu/internal/store"
 )
 
-// List returns one page of the quotas that admitted a request in their current or previous period, each with the limit of its
-// last admitted request. It uses the fields Tenant, Prefix, After and Limit of req. next is the After of the next page, or
-// empty on the last page.
-func (s Service) List(ctx context.Context, req store.ListRequest) (quotas []Status, next string, err error) {
-	v, page, err := s.listNames(ctx, req, latestPrefix)
-	if err != nil {
-		return nil, "", err
-	}
-	var periods []*period
-	for _, e := range page.Entries {
-		name, stepName := cutLast(e.Name, " ")
-		if step, ok := metering.ParseStep(stepName); ok && strings.HasPrefix(name, req.Prefix) {
-			periods = append(periods, newPeriod(Quota{Name: name, Step: step}, e.Value.Floor()))
-		}
-	}
-	if err := v.load(periods...); err != nil {
-		return nil, "", err
-	}
-	periods = slices.DeleteFunc(periods, func(p *period) bool { return !p.exists }) // it expired after the listing
-	var following []*period
-	for i, p := range periods {
-		if !p.isCurrent(v.Now) {
-			periods[i] = v.periodAfter(p, p.lastSettings())
-			following = append(following, periods[i])
-		}
-	}
-	if err := v.load(following...); err != nil {
-		return nil, "", err
-	}
-	return v.statuses(periods), page.After, nil
-}
-
-// ListByShare is like List, but omits the quotas whose usage is below minShare times their limit.
-func (s Service) ListByShare(ctx context.Context, req store.ListRequest, minShare quipu.Decimal) ([]Status, string, error) {
-	if minShare.Sign() == 0 {
-		return s.List(ctx, req)
-	}
-	// Few quotas may match. With small pages, a caller would need thousands of requests to find them.
+// List returns one page of the quotas that admitted a request in their current or previous period, each
+// with the limit of its last admitted request. It omits those whose usage is below minShare times that
+// limit. It uses the fields Tenant, Prefix, After and Limit of req. next is the After of the next page,
+// or empty on the last page.
+func (s *Service) List(
+	ctx context.Context, req store.ListRequest, minShare quipu.Decimal,
+) (quotas []Status, next string, err error) {
 	wanted := req.Limit
-	req.Limit = limit.ListPage
-	quotas, next, err := s.List(ctx, req)
+	if minShare.Sign() > 0 {
+		// Few quotas may match. With small pages, a caller would need thousands of requests to find them.
+		req.Limit = limit.ListPage
+	}
+	c, page, err := s.listNames(ctx, req, quotarules.LatestPrefix)
 	if err != nil {
 		return nil, "", err
 	}
-	share, one := scaled(minShare), scaled(quipu.Int(1))
-	var used, threshold big.Int
-	quotas = slices.DeleteFunc(quotas, func(q Status) bool {
-		used.Mul(scaled(q.Used), one)
-		threshold.Mul(scaled(q.Limit), share)
-		return used.Cmp(&threshold) < 0
-	})
-	if len(quotas) <= wanted {
-		return quotas, next, nil
+	listed, err := s.currentPeriods(ctx, req.Tenant, c, page.Entries)
+	if err != nil {
+		return nil, "", err
 	}
-	last := quotas[wanted-1]
-	step, _ := metering.ParseStep(last.Step) // List returns only valid steps
-	return quotas[:wanted], Quota{Name: last.Name, Step: step}.latestName(), nil
+	var filter shareFilter
+	for i := range listed {
+		l := &listed[i]
+		if !l.isListed || !strings.HasPrefix(l.quota.Name, req.Prefix) || !filter.hasUsed(&l.period, minShare) {
+			continue
+		}
+		if len(quotas) == wanted {
+			return quotas, next, nil
+		}
+		quotas = append(quotas, c.status(l.quota, &l.period))
+		next = l.entry.Name
+	}
+	return quotas, page.After, nil
 }
 
-// scaled returns d times quipu.FractionScale. Floating point would miss a quota that is exactly at a share.
-func scaled(d quipu.Decimal) *big.Int {
-	n := big.NewInt(d.Floor())
-	n.Mul(n, big.NewInt(quipu.FractionScale))
-	return n.Add(n, new(big.Int).SetUint64(d.Fraction()))
+// listedQuota is a name with quotarules.LatestPrefix. It is also a quotarules.Reader of only that name.
+type listedQuota struct {
+	entry    *store.ListEntry
+	quota    Quota
+	period   quotarules.Status
+	isListed bool
 }
 
-func cutLast(s, separator string) (before, after string) {
-	i := strings.LastIndex(s, separator)
-	return s[:max(i, 0)], s[i+len(separator):]
+func (l *listedQuota) Get(name string) (value string, exists bool) {
+	if name != l.entry.Name {
+		return "", true
+	}
+	return l.entry.Packed, true
+}
+
+func (l *listedQuota) inspect(v *quotarules.View, c *calendar) {
+	key := l.entry.Name[len(quotarules.LatestPrefix):]
+	l.quota = parseKey(key)
+	l.period, l.isListed = v.Listed(key, func(startDate int64) quotarules.Bounds {
+		return c.bounds(schedule{l.quota.Step, startDate})
+	})
+}
+
+// currentPeriods returns the current period for each entry. Most need only their listed value, which
+// keeps a scrape of a million quotas out of the name cache. Those with reservations are read again.
+func (s *Service) currentPeriods(
+	ctx context.Context, tenant string, c *calendar, entries []store.ListEntry,
+) ([]listedQuota, error) {
+	listed := make([]listedQuota, len(entries))
+	var incomplete []*listedQuota
+	for i := range entries {
+		l := &listed[i]
+		l.entry = &entries[i]
+		v := quotarules.NewView(l, c.nowMs)
+		l.inspect(&v, c)
+		if v.Damaged() != "" {
+			incomplete = append(incomplete, l)
+		}
+	}
+	err := s.read(ctx, tenant, c, func(v *quotarules.View) {
+		for _, l := range incomplete {
+			l.inspect(v, c)
+		}
+	})
+	return listed, err
+}
+
+// shareFilter has reusable memory for exact products. Floating point would miss a quota that is exactly
+// at a share.
+type shareFilter struct{ used, threshold, x, y, floor, fraction big.Int }
+
+var fractionScale = big.NewInt(quipu.FractionScale)
+
+// hasUsed reports whether the usage of p is at least share times its limit.
+func (f *shareFilter) hasUsed(p *quotarules.Status, share quipu.Decimal) bool {
+	f.used.Mul(f.scale(&f.x, p.Used), fractionScale)
+	f.threshold.Mul(f.scale(&f.x, p.Limit), f.scale(&f.y, share))
+	return f.used.Cmp(&f.threshold) >= 0
+}
+
+// scale sets dst to d times quipu.FractionScale, and returns it.
+func (f *shareFilter) scale(dst *big.Int, d quipu.Decimal) *big.Int {
+	dst.Mul(f.floor.SetInt64(d.Floor()), fractionScale)
+	return dst.Add(dst, f.fraction.SetUint64(d.Fraction()))
 }
 
 // ListReservations is like List for the open reservations. req.Prefix selects their IDs.
-func (s Service) ListReservations(ctx context.Context, req store.ListRequest) (open []quipu.OpenReservation, next string, err error) {
-	v, page, err := s.listNames(ctx, req, openPrefix)
+func (s *Service) ListReservations(
+	ctx context.Context, req store.ListRequest,
+) (open []quipu.OpenReservation, next string, err error) {
+	c, page, err := s.listNames(ctx, req, quotarules.OpenPrefix)
 	if err != nil {
 		return nil, "", err
 	}
 	for _, e := range page.Entries {
-		open = append(open, quipu.OpenReservation{ID: e.Name, Amount: e.Value, ExpiresAt: v.localTime(e.ExpireAt / 1000)})
+		amount, ok := quotarules.DecodeOpen(e.Packed)
+		if !ok {
+			return nil, "", damaged(e.Name)
+		}
+		id := e.Name[len(quotarules.OpenPrefix):]
+		open = append(open, quipu.OpenReservation{ID: id, Amount: amount, ExpiresAt: c.localTime(e.ExpireAt / 1000)})
 	}
 	return open, page.After, nil
 }
 
-// listNames returns a page of hidden names without their common prefix, and a view of the tenant. The last page has no After.
-func (s Service) listNames(ctx context.Context, req store.ListRequest, prefix string) (*view, store.ListPage, error) {
+// listNames returns a page of hidden names, and the calendar at its time. The last page has no After.
+func (s *Service) listNames(ctx context.Context, req store.ListRequest, prefix string) (*calendar, store.ListPage, error) {
 	req.Target, req.Prefix = store.ListHiddenNames, prefix+req.Prefix
-	page, err := s.Backend.List(ctx, req)
+	page, err := s.backend.List(ctx, req)
 	if err != nil {
 		return nil, page, err
 	}
 	// The calendar is read second, because the tenant's first quota may also fix its time zone.
-	v, err := s.view(ctx, req.Tenant)
+	c, err := s.readCalendar(ctx, req.Tenant)
 	if err != nil {
 		return nil, page, err
 	}
-	for i := range page.Entries {
-		page.Entries[i].Name = page.Entries[i].Name[len(prefix):]
-	}
+	c.nowMs = page.Now
 	if !page.More {
 		page.After = ""
 	}
-	return v, page, nil
+	return c, page, nil
 }
 
 // AppendMetrics appends the quotas to dst, in the Prometheus text format.

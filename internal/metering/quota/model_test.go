@@ -232,7 +232,7 @@ func (m *model) reserve(r Request) string {
 	for _, q := range r.Quotas {
 		m.changes = append(m.changes, change{q, m.now, 0})
 	}
-	timeout := time.Duration(r.TimeoutMs) * time.Millisecond
+	timeout := time.Duration(r.TTLMs) * time.Millisecond
 	m.reservations[id] = &admission{Request: r, at: m.now, expiry: m.now.Add(timeout + time.Second - 1).Truncate(time.Second)}
 	return m.reservation(id)
 }
@@ -310,7 +310,7 @@ func (m *model) randomRequest(rng *rand.Rand, seed uint64, step int) Request {
 		Action:        actions[rng.IntN(len(actions))],
 		ID:            store.RequestID{Key: fmt.Sprint(n, "/", m.now.YearDay())}, // older request IDs may be forgotten
 		ReservationID: fmt.Sprint("id", n),
-		TimeoutMs:     1 + own.Int64N(90_000),
+		TTLMs:         1 + own.Int64N(90_000),
 	}
 	amount := func() quipu.Decimal { return quipu.Int(own.Int64N(3)*3 + rng.Int64N(30)/29) }
 	for _, i := range own.Perm(len(modelQuotas))[:1+own.IntN(3)] {
@@ -379,7 +379,7 @@ func FuzzModel(f *testing.F) {
 				m.checkBatch(f, requests, memstore.Fault(max(rng.IntN(10)-7, 0)))
 			}
 		}
-		f.advance(time.Hour + limit.MaxReservationTimeout + limit.SettleTime)
+		f.advance(time.Hour + limit.MaxReservationTTL + limit.SettleTime)
 		f.delete("", per(metering.Total, "a", "0"))
 		if got := f.stored(prefix); len(got) != 0 || len(m.results) < 10 {
 			t.Errorf("%d applied requests left %v; want many, and all names expired", len(m.results), got)

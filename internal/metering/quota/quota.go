@@ -3,42 +3,23 @@
 // A quota is identified by its tenant, name and step. Each request passes the limit. A request either consumes an amount, or
 // reserves an estimate and later settles the real amount.
 //
-// Every write is one store.Call, which an [Evaluator] runs on the node that orders the tenant's writes. It reads and
-// updates several quotas atomically, and never conflicts with another request. Reads bypass the log.
-//
-// The state has these hidden names. PERIOD stands for END/STEP/NAME, where END is the Unix time at which the period ends.
-//
-//	q/latest/NAME STEP     a counter: END of the last period in which the quota admitted a request
-//	q/period/PERIOD/start  a counter: the Unix time at which the period starts
-//	q/period/PERIOD/date   a counter: Quota.StartDate of the last admitted request, as a Unix time
-//	q/period/PERIOD/limit  a counter: the limit of the last admitted request
-//	q/period/PERIOD/used   a counter: the consumed and settled amounts
-//	q/period/PERIOD/holds  a hash: the reserved amounts, if the period has had a reservation (period.go)
-//	q/reservation/ID       a hash: a reservation, until the time to settle it ends (reservation.go)
-//	q/open/ID              a counter: the first amount of a reservation, until it is settled or expires
-//
-// All of them expire, except for those of a quota with the step total.
+// Every write is one store.KindQuota, which each replica decides with package quotarules. It reads and
+// updates several quotas atomically, and never conflicts with another request. This package does what
+// need not be deterministic: validation, time zones and the text of errors. Reads bypass the log.
 package quota
 
 import (
-	"context"
 	"fmt"
 	"math"
+	"strings"
+	"sync/atomic"
 	"time"
+
+	lru "github.com/hashicorp/golang-lru/v2"
 
 	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/metering"
-	"github.com/quipudb/quipu/internal/naming"
-	"github.com/quipudb/quipu/internal/store"
-)
-
-const (
-	prefix            = naming.HiddenPrefix + "q/"
-	latestPrefix      = prefix + "latest/"
-	periodPrefix      = prefix + "period/"
-	reservationPrefix = prefix + "reservation/"
-	openPrefix        = prefix + "open/"
 )
 
 // Quota identifies a quota within a tenant, and holds its settings for one request.
@@ -81,7 +62,18 @@ func perStep(step string) string {
 // is reports whether q and other are the same quota, whatever their settings.
 func (q Quota) is(other Quota) bool { return q.Name == other.Name && q.Step == other.Step }
 
-func (q Quota) latestName() string { return latestPrefix + q.Name + " " + q.Step.String() }
+// key returns the quotarules.Quota.Key of q.
+func (q Quota) key() string { return q.Name + " " + q.Step.String() }
+
+// parseKey is the reverse of key. The step is 0 if the key is malformed.
+func parseKey(key string) Quota {
+	i := strings.LastIndexByte(key, ' ')
+	step, _ := metering.ParseStep(key[i+1:])
+	return Quota{Name: key[:max(i, 0)], Step: step}
+}
+
+// Reservation describes a reservation, and the periods in which it was made.
+type Reservation = quipu.Reservation
 
 // Status describes one period of a quota. Its times are in the tenant's time zone.
 type Status = quipu.QuotaStatus
@@ -90,6 +82,8 @@ type Status = quipu.QuotaStatus
 type Denial struct {
 	Status Status
 	Amount quipu.Decimal
+
+	unused quipu.Decimal // the remainder without reservations
 }
 
 func (d *Denial) Error() string { return d.Unwrap().Error() }
@@ -115,7 +109,7 @@ func (d *Denial) Unwrap() error {
 func (d *Denial) waitMs() int64 {
 	s := &d.Status
 	switch {
-	case d.Amount.Cmp(remainder(s.Limit, s.Used)) <= 0:
+	case d.Amount.Cmp(d.unused) <= 0:
 		return 0 // only reservations are in the way, and they can end at any time
 	case d.Amount.Cmp(s.Limit) > 0, s.ResetAt.IsZero():
 		return math.MaxInt64
@@ -123,51 +117,22 @@ func (d *Denial) waitMs() int64 {
 	return s.ResetInMs
 }
 
-// remainder returns total minus part, but at least 0. Neither may be negative.
-func remainder(total, part quipu.Decimal) quipu.Decimal {
-	if rest, _ := total.Sub(part); rest.Sign() > 0 {
-		return rest
-	}
-	return quipu.Decimal{}
-}
-
-// Backend executes calls and reads. It is implemented by *pool.Pool and *pool.Router. Its store needs an [Evaluator].
-type Backend interface {
-	// Call commits store.KindCall operations of one tenant in order, and returns their results and replies.
-	Call(ctx context.Context, ops []store.Op) ([]store.Result, []string)
-	store.Reader
-}
-
-// Service executes quota requests. It holds no state, and is safe for concurrent use. The caller must validate the tenant.
-// Its errors wrap a *quipu.Error, or are those of a failed read. Only quipu.CodeUnknown means that a write may have been applied.
+// Service executes quota requests. It is safe for concurrent use. The caller must validate the tenant.
+// Its errors wrap a *quipu.Error, or are those of a failed read. Only quipu.CodeUnknown means that a
+// write may have been applied.
 type Service struct {
-	Backend Backend
-	Config  *metering.Config
+	backend metering.Backend
+	config  *metering.Config
+	now     func() time.Time
+
+	// These only save deferrals, because the rules check them.
+	zones  *lru.Cache[string, *time.Location] // of the tenants for which the default zone was wrong
+	skewMs atomic.Int64                       // log time minus now
 }
 
-// Check returns the status of the current period, and writes nothing. If Consume would deny q.Amount, it also returns a *Denial.
-func (s Service) Check(ctx context.Context, tenant string, q Quota) (Status, error) {
-	if err := q.Validate(); err != nil {
-		return Status{}, err
-	}
-	if err := validateNotNegative("amount", q.Amount); err != nil {
-		return Status{}, err
-	}
-	v, err := s.view(ctx, tenant)
-	if err != nil {
-		return Status{}, err
-	}
-	p, err := v.currentPeriod(q)
-	if err != nil {
-		return Status{}, err
-	}
-	return v.status(p), v.check(p, q.Amount)
-}
-
-func (s Service) view(ctx context.Context, tenant string) (*view, error) {
-	calendar, err := metering.ReadCalendar(ctx, s.Backend, s.Config, tenant)
-	if err != nil {
-		return nil, err
-	}
-	return &view{ctx, s.Backend, calendar}, nil
+// NewService returns a service for all tenants of a backend.
+func NewService(b metering.Backend, config *metering.Config) *Service {
+	const maxZones = 1 << 14
+	zones, _ := lru.New[string, *time.Location](maxZones) // fails only for a size below 1
+	return &Service{backend: b, config: config, now: time.Now, zones: zones}
 }

@@ -164,7 +164,7 @@ func (f *fixture) consume(key, amount string, quotas ...Quota) string {
 }
 
 func (f *fixture) reserve(id, amount string, timeout time.Duration, quotas ...Quota) string {
-	return f.do(Request{Action: Reserve, ReservationID: id, Quotas: withAmount(amount, quotas), TimeoutMs: timeout.Milliseconds()})
+	return f.do(Request{Action: Reserve, ReservationID: id, Quotas: withAmount(amount, quotas), TTLMs: timeout.Milliseconds()})
 }
 
 // settle has no default amount if amount is empty.
@@ -276,7 +276,7 @@ func TestLargestRequest(t *testing.T) {
 		quotas = append(quotas, per(metering.Minute, fmt.Sprint(strings.Repeat(`"`, limit.QuotaNameBytes-1), i), largest))
 	}
 	id := strings.Repeat("x", quipu.MaxNameBytes)
-	f.reserve(id, part, limit.MaxReservationTimeout, quotas...)
+	f.reserve(id, part, limit.MaxReservationTTL, quotas...)
 	backend := &recordingBackend{Backend: f.Backend}
 	f.Backend = backend
 	got := f.consume("k", half, quotas...)
@@ -324,9 +324,9 @@ func TestInvalidRequests(t *testing.T) {
 	f.expect(f.consume("", "1", q.from("2030-01-01")), "invalid startDate")
 	f.expect(f.reserve("", "1", time.Second, q), "invalid id")
 	f.expect(f.reserve("r", "0", time.Second, q), "invalid amount")
-	f.expect(f.reserve("r", "1", 0, q), "invalid timeoutMs")
-	f.expect(f.reserve("r", "1", limit.MaxReservationTimeout+time.Millisecond, q), "invalid timeoutMs")
-	f.expect(f.do(Request{Action: Reserve, ReservationID: "r", Quotas: []Quota{q.by("1")}, TimeoutMs: math.MaxInt64}), "invalid timeoutMs")
+	f.expect(f.reserve("r", "1", 0, q), "invalid ttlMs")
+	f.expect(f.reserve("r", "1", limit.MaxReservationTTL+time.Millisecond, q), "invalid ttlMs")
+	f.expect(f.do(Request{Action: Reserve, ReservationID: "r", Quotas: []Quota{q.by("1")}, TTLMs: math.MaxInt64}), "invalid ttlMs")
 	f.expect(f.settle("r", "-1"), "invalid amount")
 	f.expect(f.settle("r", "1"), "no-reservation")
 	f.expect(f.reservation("r"), "no-reservation")
@@ -442,8 +442,8 @@ func TestDelete(t *testing.T) {
 func TestDeleteWithEarlierReservation(t *testing.T) {
 	for _, q := range []Quota{per(metering.Minute, "api", "9"), per(metering.Year, "api", "9").from("2026-01-16")} {
 		f := newFixture(t, "Asia/Kathmandu", "2030-01-15T23:59:59.999+05:45")
-		f.reserve("r", "1", limit.MaxReservationTimeout, q)
-		f.advance(limit.MaxReservationTimeout)
+		f.reserve("r", "1", limit.MaxReservationTTL, q)
+		f.advance(limit.MaxReservationTTL)
 		f.expect(f.delete("", q), "reservation-open")
 		f.consume("", "1", q)
 		f.expect(f.delete("", q), "reservation-open")
@@ -471,7 +471,7 @@ func TestTimeout(t *testing.T) {
 	f.expect(f.check(q), "api 12:00 0+0/10")
 	f.advance(time.Millisecond)
 	f.expect(f.settle("lost", "4"), "no-reservation")
-	f.advance(time.Hour + limit.MaxReservationTimeout)
+	f.advance(time.Hour + limit.MaxReservationTTL)
 	if got := f.stored(prefix); len(got) != 0 {
 		t.Errorf("got %v, want all names expired", got)
 	}

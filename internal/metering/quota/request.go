@@ -1,36 +1,34 @@
 package quota
 
 import (
-	"context"
-	"fmt"
 	"slices"
 
 	"github.com/cespare/xxhash/v2"
 
 	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/limit"
-	"github.com/quipudb/quipu/internal/metering"
+	"github.com/quipudb/quipu/internal/quotarules"
 	"github.com/quipudb/quipu/internal/store"
 )
 
-// Action selects the work of a request. Actions are part of stored fingerprints, so they must never be renumbered.
-type Action uint8
+// Action selects the work of a request.
+type Action = quotarules.Action
 
 const (
 	// Consume adds the amount of each quota to its current period. If any amount exceeds the remainder, it fails with a *Denial.
-	Consume Action = iota + 1
-	// Reserve is like Consume, but only holds the amounts until they are settled or the timeout has passed. A retry succeeds
-	// only while the reservation is open. Later, it fails with quipu.CodeReservationClosed.
-	Reserve
+	Consume = quotarules.Consume
+	// Reserve is like Consume, but only holds the amounts until they are settled or the TTL has passed. A retry needs the
+	// same TTL, and succeeds only while the reservation is open. Later, it fails with quipu.CodeReservationClosed.
+	Reserve = quotarules.Reserve
 	// Settle ends a reservation, even an expired one, and adds the real amounts to its periods, whatever their limits. A retry
 	// changes nothing. If the reservation was settled with other amounts, it fails with quipu.CodeReservationClosed.
-	Settle
+	Settle = quotarules.Settle
 	// SetUsage sets the usage in the current period of one quota to its amount. Reservations stay open. Unless List would
 	// return the quota, it fails with quipu.CodeNoQuota.
-	SetUsage
+	SetUsage = quotarules.SetUsage
 	// Delete removes one quota, if it exists. While any of its reservations is open, it fails with quipu.CodeReservationOpen.
 	// Request IDs and ended reservations remain, so their retries are still recognized.
-	Delete
+	Delete = quotarules.Delete
 )
 
 // Request is a write to the quotas of a tenant. It is applied as a whole or not at all.
@@ -42,8 +40,8 @@ type Request struct {
 	// ignore it, because ReservationID identifies their retries.
 	ID            store.RequestID
 	ReservationID string
-	// TimeoutMs is how long Reserve holds the amounts.
-	TimeoutMs int64
+	// TTLMs is how long Reserve holds the amounts.
+	TTLMs int64
 	// DefaultAmount, unless it is nil, is the amount that Settle counts in the reservation's quotas that are not in Quotas.
 	DefaultAmount *quipu.Decimal
 	// IfUsed, unless it is nil, makes SetUsage fail with quipu.CodePrecondition if the usage has another value.
@@ -63,8 +61,6 @@ type Result struct {
 	Err      error
 }
 
-func (r *Request) isAdmission() bool { return r.Action == Consume || r.Action == Reserve }
-
 func (r *Request) hasReservation() bool { return r.Action == Reserve || r.Action == Settle }
 
 // Validate returns a *quipu.Error that names the invalid field, if there is one.
@@ -74,9 +70,9 @@ func (r *Request) Validate() error {
 			return err
 		}
 	}
-	switch maxMs := limit.MaxReservationTimeout.Milliseconds(); {
-	case r.Action == Reserve && (r.TimeoutMs < 1 || r.TimeoutMs > maxMs):
-		return quipu.Invalid("timeoutMs", "must be between 1 and %d, not %d", maxMs, r.TimeoutMs)
+	switch maxMs := limit.MaxReservationTTL.Milliseconds(); {
+	case r.Action == Reserve && (r.TTLMs < 1 || r.TTLMs > maxMs):
+		return quipu.Invalid("ttlMs", "must be between 1 and %d, not %d", maxMs, r.TTLMs)
 	case r.Action == Settle && len(r.Quotas) == 0 && r.DefaultAmount == nil:
 		return quipu.Invalid("amount", "is missing; to cancel the reservation, set it to 0")
 	case r.Action != Settle && len(r.Quotas) == 0, len(r.Quotas) > limit.QuotasPerRequest:
@@ -103,13 +99,17 @@ func (r *Request) Validate() error {
 
 // ValidateAmount is the part of Validate that checks one amount for r.Action.
 func (r *Request) ValidateAmount(amount quipu.Decimal) error {
-	switch {
-	case r.isAdmission() && amount.Sign() <= 0:
-		return quipu.Invalid("amount", "must be positive, but is %v", amount)
-	case r.Action == SetUsage:
+	if r.Action == SetUsage {
 		return validateNotNegative("used", amount)
 	}
 	return validateNotNegative("amount", amount)
+}
+
+func validateID(id string) error {
+	if !quipu.IsValidName(id) {
+		return quipu.Invalid("id", "must be 1 to %d bytes of UTF-8 without control characters", quipu.MaxNameBytes)
+	}
+	return nil
 }
 
 func validateNotNegative(field string, value quipu.Decimal) error {
@@ -129,58 +129,4 @@ func (r *Request) fingerprint() uint64 {
 		data = store.AppendDecimal(data, q.Amount)
 	}
 	return xxhash.Sum64(data)
-}
-
-// Do executes requests in order, and returns a result for each. They share commits, but succeed or fail independently.
-// Each must have passed Validate.
-func (s Service) Do(ctx context.Context, tenant string, requests ...Request) []Result {
-	ops := make([]store.Op, len(requests))
-	for i := range requests {
-		ops[i] = s.newCall(tenant, &requests[i])
-	}
-	outcomes, replies := s.Backend.Call(ctx, ops)
-	results := make([]Result, len(requests))
-	for i := range requests {
-		results[i] = requests[i].result(&outcomes[i], replies[i])
-	}
-	return results
-}
-
-// newCall returns the operation that executes req.
-func (s Service) newCall(tenant string, req *Request) store.Op {
-	op := store.Op{Kind: store.KindCall, Tenant: tenant, Name: callName, Options: new(store.Options)}
-	in := input{Request: *req, timeZone: s.Config.TimeZone}
-	call := store.Call{Names: []string{callName, metering.CalendarHash}, Input: in.encode(), Deferrable: true}
-	if req.hasReservation() {
-		call.Names = append(call.Names, reservationPrefix+req.ReservationID, openPrefix+req.ReservationID)
-	} else {
-		op.Options.ID = req.ID
-	}
-	for _, q := range req.Quotas {
-		call.Names = append(call.Names, q.latestName())
-	}
-	store.SetPayload(&op, string(call.Append(make([]byte, 0, 512))))
-	op.Options.Fingerprint = req.fingerprint()
-	return op
-}
-
-// result converts the outcome and the reply of the request's call.
-func (r *Request) result(outcome *store.Result, reply string) Result {
-	switch outcome.Code {
-	case quipu.CodeOK, quipu.CodeAborted:
-	case quipu.CodeIDReused:
-		const message = "the request ID was already used for another action, other amounts or other quotas"
-		return Result{Err: &quipu.Error{Code: outcome.Code, Message: message}}
-	default:
-		return Result{Err: outcome.Err()}
-	}
-	result, ok := decodeReply(reply, r.Quotas)
-	switch {
-	case !ok && outcome.Code == quipu.CodeOK:
-		return Result{Err: &quipu.Error{Code: quipu.CodeUnknown, Message: fmt.Sprintf("cannot decode the reply %.32q", reply)}}
-	case !ok:
-		return Result{Err: errUnsupportedCall}
-	}
-	result.Replayed = outcome.Replayed
-	return result
 }

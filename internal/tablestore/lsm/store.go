@@ -248,9 +248,6 @@ type Stats struct {
 	BytesRead, BytesWritten int64 // of blobs
 }
 
-// BytesRead returns Stats.BytesRead, and takes no lock.
-func (s *Store) BytesRead() int64 { return s.blobs.bytesRead.Load() }
-
 // Stats returns the current statistics. It does no I/O.
 func (s *Store) Stats() Stats {
 	stats := s.blobs.stats()

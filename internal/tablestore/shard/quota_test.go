@@ -38,7 +38,7 @@ func (f *fixture) quotaRequests(o *owner, action quota.Action, reservation strin
 	for i := range requests {
 		name := hashedAdd(i).Name + strings.Repeat("x", 200) // so that few quotas share a block
 		requests[i] = quota.Request{
-			Action: action, ReservationID: reservation + name, TimeoutMs: time.Hour.Milliseconds(),
+			Action: action, ReservationID: reservation + name, TTLMs: time.Hour.Milliseconds(),
 			Quotas: []quota.Quota{{Name: name, Step: metering.Month, Limit: quipu.Int(9), Amount: quipu.Int(1)}},
 		}
 	}

@@ -118,7 +118,7 @@ func open(ctx context.Context, cfg Config, log *ring.Ring) (s *Shard, err error)
 	if s.storage, err = openStorage(ctx, &cfg, log, s.queue); err != nil {
 		return nil, err
 	}
-	opts := ledger.Options{CacheBytes: cfg.CacheBytes, RemoteBytes: s.storage.BytesRead}
+	opts := ledger.Options{CacheBytes: cfg.CacheBytes}
 	if s.ledger, err = ledger.New(ctx, s.storage, opts); err != nil {
 		s.storage.Close()
 		return nil, err

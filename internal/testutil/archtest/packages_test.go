@@ -28,7 +28,7 @@ var layers = [][]string{
 	{"internal/naming", "internal/reload", "internal/reuse", "internal/timeline"},
 	{"internal/store"},
 	{"internal/limit", "internal/wire"},
-	{"internal/auth", "internal/background", "internal/network"},
+	{"internal/auth", "internal/background", "internal/network", "internal/quotarules"},
 	{"internal/balancer", "internal/lease", "internal/ledger", "internal/pool"},
 	{"internal/metering"},
 	{"internal/api", "internal/raftstore", "internal/tablestore"},

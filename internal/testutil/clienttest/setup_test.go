@@ -14,7 +14,6 @@ import (
 	"github.com/quipudb/quipu/clients/go/client"
 	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/api/httpapi"
-	"github.com/quipudb/quipu/internal/metering/quota"
 	"github.com/quipudb/quipu/internal/pool"
 	"github.com/quipudb/quipu/internal/testutil/memstore"
 	"github.com/quipudb/quipu/internal/testutil/poll"
@@ -23,7 +22,7 @@ import (
 // newHandler returns the HTTP API, backed by an in-memory store with the given clock.
 func newHandler(t *testing.T, config httpapi.Config, now func() time.Time) http.Handler {
 	t.Helper()
-	p, err := pool.New(pool.Config{Store: memstore.New(memstore.Config{Now: now, Evaluator: quota.Evaluator{}})})
+	p, err := pool.New(pool.Config{Store: memstore.New(memstore.Config{Now: now})})
 	must(t, err)
 	t.Cleanup(p.Close)
 	config.Backend, config.Deadline = p, poll.Timeout

@@ -7,7 +7,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/quipudb/quipu/internal/metering/quota"
 	"github.com/quipudb/quipu/internal/network/peer"
 	"github.com/quipudb/quipu/internal/store"
 	"github.com/quipudb/quipu/internal/tablestore"
@@ -21,7 +20,7 @@ func Open(t testing.TB, intercept tabletest.Interceptor) store.Store {
 	t.Helper()
 	db := tabletest.NewMemory(table.Layout{Shards: 1})
 	s, err := tablestore.Open(t.Context(), tablestore.Config{
-		Table: db.Connect(intercept), Transport: noPeers{}, Node: "n", Peer: "n:1", Deadline: time.Minute, Evaluator: quota.Evaluator{},
+		Table: db.Connect(intercept), Transport: noPeers{}, Node: "n", Peer: "n:1", Deadline: time.Minute,
 	})
 	if err != nil {
 		t.Fatal(err)

@@ -45,8 +45,8 @@ func (s *Sim) resultsOf(sub *pool.Submission) []store.Result {
 	for i := range results {
 		if sub.Ops[i].Kind == store.KindCall && results[i].Code == quipu.CodeOK {
 			var value int64
-			if _, err := fmt.Sscan(sub.Reply(i), &value); err != nil {
-				s.fail("call on %s: got the reply %q, want a value", sub.Ops[i].Name, sub.Reply(i))
+			if _, err := fmt.Sscan(results[i].Reply, &value); err != nil {
+				s.fail("call on %s: got the reply %q, want a value", sub.Ops[i].Name, results[i].Reply)
 			}
 			results[i].Value = quipu.Int(value)
 		}

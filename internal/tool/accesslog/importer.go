@@ -300,7 +300,7 @@ type calendar struct {
 	check client.Op
 }
 
-var getZone = client.Op{Kind: client.KindGetField, Name: metering.CalendarHash, Member: metering.ZoneField}
+var getZone = client.Op{Kind: client.KindGetField, Name: naming.CalendarHash, Member: naming.ZoneField}
 
 // fixCalendar returns the calendar of c's tenant, after fixing its time zone. c is nil in a dry run.
 func fixCalendar(ctx context.Context, c *client.Client) (*calendar, error) {

@@ -1,0 +1,39 @@
+package model
+
+import (
+	"github.com/quipudb/quipu/internal/naming"
+	"github.com/quipudb/quipu/internal/quotarules"
+	"github.com/quipudb/quipu/internal/store"
+)
+
+// applyQuota runs the ledger's own quota rules, and so checks only how their decisions are stored.
+// The tests of package quota have an independent model of the rules.
+func (m *Model) applyQuota(op *store.Op) store.Result {
+	var zone quotarules.Zone
+	if e := m.find(op.Tenant, naming.CalendarHash); e != nil {
+		zone = quotarules.Zone{Fixed: true, Hash: e.fields[naming.ZoneField].Floor()}
+	}
+	d := quotarules.Decide(tx{m, op.Tenant}, zone, m.time, op, m.quotaDeferred)
+	m.quotaDeferred = d.Code == store.CodeDeferred
+	for _, w := range d.Writes {
+		t := m.prepareWrite(op.Tenant, w.Name)
+		m.remove(t, w.Name)
+		if w.Value != "" {
+			t.names[w.Name] = &entry{kind: store.KindPacked, packed: w.Value, revision: m.opNumber, expireAt: w.ExpireAtMs}
+		}
+	}
+	if d.NewZone != "" {
+		for _, fix := range store.FixZoneOps(op.Tenant, d.NewZone) {
+			m.applyOp(&fix)
+		}
+	}
+	return store.Result{Code: d.Code, Reply: d.Reply, Now: m.time, Revision: m.opNumber}
+}
+
+// Get implements quotarules.Reader.
+func (t tx) Get(name string) (value string, exists bool) {
+	if e := t.m.find(t.tenant, name); e != nil {
+		return e.packed, true
+	}
+	return "", false
+}

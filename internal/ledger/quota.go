@@ -1,0 +1,105 @@
+package ledger
+
+import (
+	"github.com/cespare/xxhash/v2"
+
+	"github.com/quipudb/quipu/internal/naming"
+	"github.com/quipudb/quipu/internal/quotarules"
+	"github.com/quipudb/quipu/internal/store"
+)
+
+// This file loads and applies store.KindQuota. Package quotarules decides what it does.
+
+func zoneRead(tenant string) (op store.Op, hash uint64) {
+	op = store.Op{Kind: store.KindGetField, Tenant: tenant, Name: naming.CalendarHash, Member: naming.ZoneField}
+	return op, store.Hash(tenant, op.Name)
+}
+
+// applyQuota is the part of applyOp for a quota request.
+func (sm *machine) applyQuota(op *store.Op) store.Result {
+	read, hash := zoneRead(op.Tenant)
+	calendar := sm.applyOp(&read, hash)
+	zone := quotarules.Zone{Fixed: calendar.Existed, Hash: calendar.Value.Floor()}
+
+	d := quotarules.Decide(packedReader{sm, op.Tenant}, zone, sm.meta.time, op, sm.quotaDeferred)
+	sm.quotaDeferred = d.Code == store.CodeDeferred
+	for i := range d.Writes {
+		sm.writePacked(op.Tenant, &d.Writes[i])
+	}
+	if d.NewZone != "" {
+		for _, fix := range store.FixZoneOps(op.Tenant, d.NewZone) {
+			sm.applyOp(&fix, hash) // cannot fail, because the hash is hidden and was absent
+		}
+	}
+	sm.mixChecksum(xxhash.Sum64String(d.Reply))
+	return store.Result{Code: d.Code, Reply: d.Reply, Now: sm.meta.time, Revision: sm.meta.opNumber}
+}
+
+// packedReader is the quotarules.Reader of the state machine.
+type packedReader struct {
+	sm     *machine
+	tenant string
+}
+
+func (r packedReader) Get(name string) (value string, exists bool) {
+	v := r.sm.lookup(r.tenant, name, store.Hash(r.tenant, name))
+	return v.packed, v.exists
+}
+
+// writePacked replaces or deletes a name, and adds the write to the running checksum.
+func (sm *machine) writePacked(tenant string, w *quotarules.Write) {
+	sm.mixChecksum(xxhash.Sum64String(w.Name) + uint64(w.ExpireAtMs))
+	sm.mixChecksum(xxhash.Sum64String(w.Value))
+
+	hash := store.Hash(tenant, w.Name)
+	v := sm.prepareWrite(&store.Op{Tenant: tenant, Name: w.Name}, hash, sm.lookup(tenant, w.Name, hash))
+	if v.exists && (w.Value == "" || v.kind != store.KindPacked) {
+		sm.removeName(v.tenant, v.index)
+		v.exists = false
+	}
+	if w.Value == "" {
+		return
+	}
+	c := sm.cache
+	c.current.bytes += int64(len(w.Value))
+	if v.entry.generation == c.generation { // the old value has been counted
+		c.current.bytes -= int64(len(v.packed))
+	}
+	if !v.exists {
+		sm.createName(v.tenant, v.index, store.KindPacked)
+	}
+	e := c.markDirty(v.index)
+	c.setExpiry(v.index, w.ExpireAtMs)
+	c.names.setState(e, nameState{
+		kind: store.KindPacked, packed: w.Value, revision: sm.meta.opNumber, expireAt: w.ExpireAtMs,
+	})
+}
+
+// hasQuotaData is like hasOp for the data that the rules would use in the current state.
+func (c *cache) hasQuotaData(op *store.Op, t *tenant, missing *missingKeys) bool {
+	read, hash := zoneRead(op.Tenant)
+	probe := &quotaProbe{cache: c, tenant: t, missing: missing, hasAll: c.hasOp(&read, hash, missing)}
+	quotarules.Probe(probe, c.meta.time, op)
+	return probe.hasAll
+}
+
+// quotaProbe is a quotarules.Reader that notes the names that are not cached.
+type quotaProbe struct {
+	cache   *cache
+	tenant  *tenant
+	missing *missingKeys
+	hasAll  bool
+}
+
+func (p *quotaProbe) Get(name string) (value string, exists bool) {
+	e, cached := p.cache.hasName(p.tenant, name, store.Hash(p.tenant.name, name), p.missing)
+	if !cached {
+		p.hasAll = false
+		return "", true
+	}
+	if e == nil {
+		return "", false
+	}
+	s := p.cache.names.state(e)
+	return s.packed, s.kind != store.KindNone && !p.cache.meta.isExpired(s.expireAt)
+}

@@ -1,0 +1,193 @@
+package quota
+
+import (
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/quipudb/quipu/clients/go/quipu"
+	"github.com/quipudb/quipu/internal/limit"
+	"github.com/quipudb/quipu/internal/metering"
+	"github.com/quipudb/quipu/internal/quotarules"
+	"github.com/quipudb/quipu/internal/store"
+)
+
+// This file turns the replies of the rules into results and errors.
+
+// explain converts the outcome of the request's operation. loc is the tenant's likely time zone.
+func (r *Request) explain(outcome *store.Result, loc *time.Location) Result {
+	switch outcome.Code {
+	case quipu.CodeOK, quipu.CodeAborted:
+	case quipu.CodeIDReused:
+		const message = "the request ID was already used for another action, other amounts or other quotas"
+		return Result{Err: &quipu.Error{Code: outcome.Code, Message: message}}
+	default:
+		return Result{Err: outcome.Err()}
+	}
+	reply, ok := quotarules.DecodeReply(outcome.Reply)
+	if !ok || reply.Reservation == nil && len(reply.Periods) > len(r.Quotas) {
+		return Result{Err: undecodable(outcome)}
+	}
+	c := calendar{loc: loc, nowMs: outcome.Now}
+	if reply.Zone != loc.String() { // a retry is answered before its zone is checked
+		if original, err := metering.LoadZone(reply.Zone); err == nil {
+			c.loc = original
+		}
+	}
+	result := Result{Replayed: outcome.Replayed, Err: r.rejection(&reply, &c)}
+	switch {
+	case result.Err != nil && reply.Verdict != quotarules.ReservationClosed:
+	case reply.Reservation != nil:
+		result.Reservation = c.reservation(r.ReservationID, reply.Reservation, reply.Periods)
+		result.Reservation.Replayed = reply.Verdict == quotarules.Unchanged
+	case r.Action == Delete:
+		result.Deleted = reply.Verdict == quotarules.Applied
+	default:
+		for i := range reply.Periods {
+			result.Quotas = append(result.Quotas, c.status(r.Quotas[i], &reply.Periods[i]))
+		}
+	}
+	return result
+}
+
+func undecodable(outcome *store.Result) error {
+	code := quipu.CodeNotReady
+	if outcome.Code == quipu.CodeOK {
+		code = quipu.CodeUnknown
+	}
+	return errorf(code, "cannot decode the reply %.32q", outcome.Reply)
+}
+
+func errorf(code quipu.Code, format string, args ...any) *quipu.Error {
+	return &quipu.Error{Code: code, Message: fmt.Sprintf(format, args...)}
+}
+
+// rejection returns the error for a reply, or nil if the request has succeeded.
+func (r *Request) rejection(reply *quotarules.Reply, c *calendar) error {
+	switch reply.Verdict {
+	case quotarules.Applied, quotarules.Unchanged:
+		return nil
+	case quotarules.Exceeded:
+		return c.denial(r.Quotas, reply.Periods)
+	case quotarules.Damaged:
+		return damaged(reply.Damaged)
+	case quotarules.NoQuota:
+		return errorf(quipu.CodeNoQuota,
+			"the quota %v does not exist: it has admitted no request in its current or previous period", r.Quotas[0])
+	case quotarules.OtherUsage:
+		err := errorf(quipu.CodePrecondition, "the usage of the quota %q is %v, not %v; compute the correction again",
+			r.Quotas[0].Name, reply.Periods[0].Used, *r.IfUsed)
+		err.Field = "ifUsed"
+		return err
+	case quotarules.ReservationOpen:
+		return errorf(quipu.CodeReservationOpen,
+			"the quota %v has an open reservation; try again when it has been settled or has expired", r.Quotas[0])
+	case quotarules.NoReservation:
+		return notFound(r.ReservationID)
+	case quotarules.OtherReservation:
+		return errorf(quipu.CodeIDReused, "the reservation %q already exists with other amounts, other quotas or "+
+			"another TTL, and cannot be changed; use a new ID", r.ReservationID)
+	case quotarules.ReservationClosed:
+		return r.closed(reply.Reservation)
+	}
+	return r.wrongAmount(reply)
+}
+
+func (r *Request) closed(stored *quotarules.Reservation) error {
+	if r.Action == Reserve {
+		return errorf(quipu.CodeReservationClosed,
+			"the reservation %q is %s and holds nothing; to reserve again, use a new ID", r.ReservationID, stateOf(stored))
+	}
+	var settled []quipu.Decimal
+	for _, part := range stored.Parts {
+		settled = append(settled, part.Settled)
+	}
+	return errorf(quipu.CodeReservationClosed,
+		"the reservation %q was already settled with the amounts %v", r.ReservationID, settled)
+}
+
+// wrongAmount returns the error for a Settle whose amounts do not suit the reservation.
+func (r *Request) wrongAmount(reply *quotarules.Reply) error {
+	id, i := r.ReservationID, reply.Culprit
+	if reply.Verdict == quotarules.ForeignQuota {
+		return quipu.Invalid(fmt.Sprint("quotas/", i), "is %v, which is not a quota of the reservation %q", r.Quotas[i], id)
+	}
+	parts := reply.Reservation.Parts
+	q := parseKey(parts[i].Key)
+	switch reply.Verdict {
+	case quotarules.MissingAmount:
+		return quipu.Invalid("amount", "is missing for %v, which is a quota of the reservation %q", q, id)
+	case quotarules.AmbiguousAmount:
+		isUnlisted := func(p quotarules.Part) bool { return !slices.ContainsFunc(r.Quotas, parseKey(p.Key).is) }
+		other := parseKey(parts[slices.IndexFunc(parts, isUnlisted)].Key)
+		return quipu.Invalid("amount", "cannot settle both %v and %v, which are quotas of the reservation %q with "+
+			"different amounts; give each its own amount", other, q, id)
+	}
+	return errorf(quipu.CodeOverflow, "the amount would take the usage of the quota %q to 2^63 or more", q.Name)
+}
+
+func notFound(id string) error {
+	return errorf(quipu.CodeNoReservation,
+		"the reservation %q does not exist: it was never admitted, or it expired more than %.0f hours ago",
+		id, limit.SettleTime.Hours())
+}
+
+func damaged(name string) error {
+	return errorf(quipu.CodeWrongKind, "the hidden name %q does not hold a valid quota or reservation", name)
+}
+
+// denial returns a *Denial if the amount of any quota exceeds the remainder of its period. It names the
+// first quota with the longest wait, because a retry cannot succeed earlier.
+func (c *calendar) denial(quotas []Quota, periods []quotarules.Status) error {
+	var longest *Denial
+	for i := range periods {
+		q, p := quotas[i], &periods[i]
+		if p.Admits(q.Amount) {
+			continue
+		}
+		d := &Denial{Status: c.status(q, p), Amount: q.Amount, unused: p.Unused()}
+		if longest == nil || d.waitMs() > longest.waitMs() {
+			longest = d
+		}
+	}
+	if longest == nil {
+		return nil
+	}
+	return longest
+}
+
+func (c *calendar) status(q Quota, p *quotarules.Status) Status {
+	s := Status{
+		Name: q.Name, Step: q.Step.String(),
+		Limit: p.Limit, Used: p.Used, Reserved: p.Reserved, Remaining: p.Remaining(),
+	}
+	if p.Start != 0 { // it is 0 for the step total, and for a period that was deleted
+		s.Period, s.ResetAt = c.localTime(p.Start), c.localTime(p.End)
+		s.ResetInMs = max(p.End*1000-c.nowMs, 0)
+	}
+	return s
+}
+
+func (c *calendar) reservation(id string, r *quotarules.Reservation, periods []quotarules.Status) *Reservation {
+	quotas := make([]quipu.ReservedQuota, len(r.Parts))
+	for i, part := range r.Parts {
+		status := c.status(parseKey(part.Key), &periods[i])
+		quotas[i] = quipu.ReservedQuota{QuotaStatus: status, Amount: part.Amount, Settled: part.Settled}
+	}
+	return &Reservation{
+		ID: id, State: stateOf(r), Amount: quotas[0].Amount, Settled: quotas[0].Settled,
+		ExpiresAt: c.localTime(r.ExpiresAt), SettleBy: c.localTime(r.SettleBy()), Quotas: quotas,
+	}
+}
+
+func stateOf(r *quotarules.Reservation) quipu.ReservationState {
+	switch {
+	case r.IsOpen:
+		return quipu.ReservationOpen
+	case !r.IsSettled:
+		return quipu.ReservationExpired
+	case slices.ContainsFunc(r.Parts, func(p quotarules.Part) bool { return p.Settled.Sign() > 0 }):
+		return quipu.ReservationSettled
+	}
+	return quipu.ReservationCanceled
+}

@@ -1,0 +1,173 @@
+package quotarules
+
+import (
+	"slices"
+	"strconv"
+)
+
+// Most requests use only a quota's latest period, whose name never changes. The first admission of a
+// new period moves the old one to a name that contains its end. It is needed there to settle its
+// reservations, and in case log time is set back.
+
+// period is one period of a quota.
+type period struct {
+	key string
+	Status
+	startDate   int64 // of the last admitted request
+	listedUntil int64 // the end of the next period
+	expireAt    int64
+	minutes     holds
+
+	exists   bool
+	isLatest bool
+	others   otherPeriods // only for the latest period
+	replaces *period      // the latest period, if advance has found that it is not current
+}
+
+// otherPeriods is what the latest period knows about the other stored periods of its quota.
+type otherPeriods struct {
+	lastEnd  int64 // none ends later; it is in the future only if log time was set back
+	expireAt int64 // none expires later
+	held     []heldPeriod
+}
+
+// heldPeriod is a period that may have open reservations until the given time.
+type heldPeriod struct{ end, until int64 }
+
+func periodName(key string, end int64) string {
+	return periodPrefix + strconv.FormatInt(end, 10) + "/" + key
+}
+
+func (p *period) contains(t int64) bool { return p.exists && p.Start <= t && t < p.End }
+
+func statuses(periods ...period) []Status {
+	all := make([]Status, len(periods))
+	for i := range periods {
+		all[i] = periods[i].Status
+	}
+	return all
+}
+
+// isListed reports whether a latest period is the current or the previous one.
+func (v *View) isListed(latest *period) bool { return v.now() < latest.listedUntil }
+
+// latest returns the last period in which a quota admitted a request, which need not exist.
+func (v *View) latest(key string) period {
+	p := v.loadPeriod(key, LatestPrefix+key)
+	p.isLatest = p.exists
+	return p
+}
+
+// periodEnding returns the period with the given end, which need not exist.
+func (v *View) periodEnding(key string, end int64) period {
+	if p := v.latest(key); p.End == end {
+		return p
+	}
+	return v.loadPeriod(key, periodName(key, end))
+}
+
+// advance replaces the latest period p with the current period, which gets the settings of q. It
+// returns false if it needs q.Bounds, and they do not contain log time.
+func (v *View) advance(p *period, q *Quota) bool {
+	if now := v.now(); !p.contains(now) {
+		if now < q.Bounds.Start || now >= q.Bounds.End {
+			return false
+		}
+		if p.End != q.Bounds.End { // they are equal if log time was set back before a shortened start
+			*p = v.periodAfter(*p, q.Bounds)
+		}
+	}
+	p.Limit, p.startDate = q.Limit, q.StartDate
+	return true
+}
+
+// periodAfter returns the period with the bounds b, which is not the latest. If the start date has
+// changed, a new period is shortened so that the two do not overlap. A period thus always lasts until
+// the end that it first had.
+func (v *View) periodAfter(latest period, b Bounds) period {
+	p := period{key: latest.key}
+	if b.End <= latest.others.lastEnd {
+		p = v.loadPeriod(p.key, periodName(p.key, b.End))
+	}
+	if !p.exists {
+		p.Start, p.End = b.Start, b.End
+		p.listedUntil, p.expireAt = b.NextEnd, b.NextEnd
+		if latest.End <= v.now() { // false only if log time was set back
+			p.Start = max(p.Start, latest.End)
+		}
+	}
+	if latest.exists {
+		p.replaces = new(latest)
+	}
+	return p
+}
+
+// hasOpenReservation reports whether any period of a quota has an open reservation.
+func (v *View) hasOpenReservation(latest *period) bool {
+	isOpen := len(latest.minutes) > 0
+	for _, held := range latest.others.held {
+		p := v.loadPeriod(latest.key, periodName(latest.key, held.end))
+		isOpen = isOpen || len(p.minutes) > 0
+	}
+	return isOpen
+}
+
+// saveAsLatest saves a result of advance, and makes it the latest period.
+func (t *transaction) saveAsLatest(p *period) {
+	if p.exists && !p.isLatest {
+		t.remove(periodName(p.key, p.End))
+	}
+	if old := p.replaces; old != nil {
+		p.others = otherPeriods{
+			lastEnd:  max(old.others.lastEnd, old.End),
+			expireAt: max(old.others.expireAt, old.expireAt),
+			held:     slices.DeleteFunc(old.others.held, func(h heldPeriod) bool { return h.end == p.End }),
+		}
+		if n := len(old.minutes); n > 0 {
+			p.others.held = append(p.others.held, heldPeriod{old.End, old.minutes[n-1].until})
+		}
+		old.isLatest, old.others = false, otherPeriods{}
+		t.save(old)
+	}
+	p.isLatest = true
+	t.save(p)
+}
+
+func (t *transaction) save(p *period) {
+	e := make(encoder, 0, 256).int(p.Start).int(p.End).amount(p.Limit).amount(p.Used)
+	e = e.int(p.startDate).int(p.listedUntil).int(p.expireAt).holds(p.minutes)
+	e = e.int(p.others.lastEnd).int(p.others.expireAt).int(int64(len(p.others.held)))
+	for _, held := range p.others.held {
+		e = e.int(held.end).int(held.until)
+	}
+	if p.isLatest {
+		t.put(LatestPrefix+p.key, e, max(p.expireAt, p.others.expireAt))
+	} else {
+		t.put(periodName(p.key, p.End), e, p.expireAt)
+	}
+}
+
+// loadPeriod is the reverse of save. It omits what has expired.
+func (v *View) loadPeriod(key, name string) period {
+	value, exists := v.reader.Get(name)
+	if !exists {
+		return period{key: key}
+	}
+	d := decoder{data: value}
+	p := period{
+		key: key, exists: true,
+		Status:    Status{Start: d.time(), End: d.time(), Limit: d.amount(), Used: d.amount()},
+		startDate: d.int(), listedUntil: d.time(), expireAt: d.time(), minutes: d.holds(v.now()),
+		others: otherPeriods{lastEnd: d.time(), expireAt: d.time()},
+	}
+	for range d.count() {
+		if held := (heldPeriod{end: d.time(), until: d.time()}); held.until > v.now() {
+			p.others.held = append(p.others.held, held)
+		}
+	}
+	if !v.accept(name, &d) {
+		return period{key: key}
+	}
+	v.sumHolds(&p)
+	return p
+}

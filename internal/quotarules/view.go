@@ -1,0 +1,58 @@
+package quotarules
+
+// View answers reads with the same rules that decide writes. Its results are valid only if Damaged
+// then returns "". It is not safe for concurrent use.
+type View struct {
+	reader  Reader
+	nowMs   int64
+	damaged string
+}
+
+// NewView returns a view of r at the given log time.
+func NewView(r Reader, nowMs int64) View { return View{reader: r, nowMs: nowMs} }
+
+func (v *View) now() int64 { return v.nowMs / 1000 }
+
+// Damaged returns the first name whose value could not be decoded, or "".
+func (v *View) Damaged() string { return v.damaged }
+
+// accept reports whether d has decoded the whole value of a name. If not, the rules continue as if the
+// value were empty, which lets Probe find further names. Their result is then discarded.
+func (v *View) accept(name string, d *decoder) bool {
+	if !d.done() {
+		v.noteDamaged(name)
+	}
+	return d.done()
+}
+
+func (v *View) noteDamaged(name string) {
+	if v.damaged == "" {
+		v.damaged = name
+	}
+}
+
+// Current returns the current period of q, with the limit of q. q.Bounds must contain log time.
+func (v *View) Current(q *Quota) Status {
+	p := v.latest(q.Key)
+	v.advance(&p, q)
+	return p.Status
+}
+
+// Listed is like Current, with the limit and the start date of the last admitted request. ok is false
+// unless that request was in the current or the previous period.
+func (v *View) Listed(key string, bounds func(startDate int64) Bounds) (s Status, ok bool) {
+	p := v.latest(key)
+	if !v.isListed(&p) {
+		return Status{}, false
+	}
+	if !p.contains(v.now()) {
+		v.advance(&p, &Quota{Key: key, Limit: p.Limit, StartDate: p.startDate, Bounds: bounds(p.startDate)})
+	}
+	return p.Status, true
+}
+
+// Reservation returns a reservation and the periods of its parts, or nil if it does not exist.
+func (v *View) Reservation(id string) (*Reservation, []Status) {
+	r, periods := v.loadReservation(id)
+	return r, statuses(periods...)
+}
