@@ -44,7 +44,7 @@ func TestMaxEncodedOpSize(t *testing.T) {
 // FuzzDecodeResults checks that DecodeResults never panics, and that accepted results are valid and survive a round
 // trip, both in a batch and in a stored request ID.
 func FuzzDecodeResults(f *testing.F) {
-	seed := []store.RecordResult{{}, {Reply: ":1\r\n"}, {Result: store.Result{Old: quipu.NewDecimal(0, 1)}}, {Result: store.Result{
+	seed := []store.RecordResult{{}, {Result: store.Result{Reply: ":1\r\n", Old: quipu.NewDecimal(0, 1)}}, {Result: store.Result{
 		Code: quipu.CodeNotInteger, Value: smallest, Old: largest, Revision: 1 << 63,
 		MemberExisted: true, ExpireAt: math.MaxInt64, Now: math.MaxInt64,
 	}}}
@@ -61,10 +61,11 @@ func FuzzDecodeResults(f *testing.F) {
 			t.Fatalf("round trip: got %+v, %v; want %+v", got, err, results)
 		}
 		for _, r := range results {
-			want := store.Receipt{Result: r.Result, Reply: r.Reply[:min(len(r.Reply), limit.StoredReplyBytes)]}
+			r.Reply = r.Reply[:min(len(r.Reply), limit.StoredReplyBytes)]
+			want := store.Receipt{Result: r.Result}
 			value := appendIDValue(nil, &want, 0)
 			got, err := decodeIDValue(value, 0)
-			if err != nil || got != want || len(value)-len(want.Reply) > maxIDValueBytes ||
+			if err != nil || got != want || len(value)-len(r.Reply) > maxIDValueBytes ||
 				max(r.Value.Fraction(), r.Old.Fraction()) >= quipu.FractionScale {
 				t.Fatalf("receipt of %d bytes: got %+v, %v; want %+v with valid fractions", len(value), got, err, want)
 			}

@@ -118,8 +118,8 @@ const (
 	QuotaNameBytes = 256
 	// QuotasPerRequest limits the quotas of a consume or a reservation. The reply to a consume fits in StoredReplyBytes.
 	QuotasPerRequest = 8
-	// QuotaBatchRequests limits a batch of quota requests. It is small, because the requests that do not fit in TenantTimeSlice
-	// are logged again with the next commit.
+	// QuotaBatchRequests limits a batch of quota requests. It is small, because the requests that follow a
+	// deferred one are logged again with the next commit.
 	QuotaBatchRequests = 100
 	// ReservationTTL is how long a reservation holds its amount by default.
 	ReservationTTL = 10 * time.Minute

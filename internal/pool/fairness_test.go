@@ -1,6 +1,7 @@
 package pool
 
 import (
+	"context"
 	"fmt"
 	"maps"
 	"math/rand/v2"
@@ -103,6 +104,30 @@ func submitCall(p *Pool, done func(*Submission)) {
 			done(s)
 		}
 	}})
+}
+
+// TestResubmissionKeepsItsPlace checks that the second commit of a request precedes newer requests.
+func TestResubmissionKeepsItsPlace(t *testing.T) {
+	fairnessTest(t, 1, nil, func(t *testing.T, st *fakeStore, p *Pool) {
+		do := func(ctx context.Context) []store.Result {
+			results := make([]store.Result, 1)
+			go p.Do(ctx, []store.Op{{Kind: store.KindCall, Tenant: "t"}}, nil, results)
+			synctest.Wait()
+			return results
+		}
+		ctx := WithResubmission(t.Context())
+		do(ctx)
+		st.commitBatches(1)
+		synctest.Wait()
+		do(t.Context()) // fills the window
+		newer, again := do(t.Context()), do(ctx)
+		st.commitBatches(2)
+		synctest.Wait()
+		if again[0].Code != quipu.CodeOK || newer[0].Code != store.CodeDeferred {
+			t.Errorf("got %v for the resubmission and %v for the newer call, want only the newer one deferred",
+				again[0].Code, newer[0].Code)
+		}
+	})
 }
 
 // TestDeferredCallsTakeTurns checks that deferred submissions run before newer ones.

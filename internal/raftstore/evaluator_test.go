@@ -68,7 +68,7 @@ func (c *callCluster) roles() (leader *member, followers []*member) {
 }
 
 // pauseCall submits op through m, and returns while op is being evaluated.
-func (c *callCluster) pauseCall(m *member, op store.Op) (result <-chan outcome, resume func()) {
+func (c *callCluster) pauseCall(m *member, op store.Op) (result <-chan store.Result, resume func()) {
 	paused, resumed := make(chan struct{}), make(chan struct{})
 	c.evaluator.hook.Store(new(func() {
 		close(paused)
@@ -82,7 +82,7 @@ func (c *callCluster) pauseCall(m *member, op store.Op) (result <-chan outcome, 
 }
 
 // expect checks that an operation has succeeded with the given value.
-func (c *callCluster) expect(result <-chan outcome, value int64) outcome {
+func (c *callCluster) expect(result <-chan store.Result, value int64) store.Result {
 	c.Helper()
 	got := <-result
 	if got.Code != quipu.CodeOK || got.Value != quipu.Int(value) {
@@ -103,18 +103,13 @@ func (c *callCluster) expectTotal(want int64, nodes ...*member) {
 	}
 }
 
-// outcome is the result of an operation. For a call, Value is the number at the start of the reply.
-type outcome struct {
-	store.Result
-	reply string
-}
-
-func submit(p *pool.Pool, op store.Op) <-chan outcome {
-	result := make(chan outcome, 1)
+// submit returns the result of op. The value of a call is the number in its reply.
+func submit(p *pool.Pool, op store.Op) <-chan store.Result {
+	result := make(chan store.Result, 1)
 	p.Submit(&pool.Submission{Ops: []store.Op{op}, Deadline: time.Now().Add(poll.Timeout), Done: func(s *pool.Submission) {
-		o := outcome{s.Results[0], s.Reply(0)}
+		o := s.Results[0]
 		var n int64
-		if _, err := fmt.Sscan(o.reply, &n); err == nil { // only a call has a reply
+		if _, err := fmt.Sscan(o.Reply, &n); err == nil { // only a call has a reply
 			o.Value = quipu.Int(n)
 		}
 		result <- o
@@ -296,7 +291,7 @@ func TestCallRequestID(t *testing.T) {
 	retry := func(nodes []*member) {
 		for _, m := range nodes {
 			poll.UntilNoError(t, "the node to be ready", m.Ready)
-			if got := c.expect(submit(m.pool, once), 1); !got.Replayed || got.reply != first.reply {
+			if got := c.expect(submit(m.pool, once), 1); !got.Replayed || got.Reply != first.Reply {
 				t.Errorf("retry on %s: got %+v, want a replay of %+v", m.cfg.NodeName, got, first)
 			}
 		}

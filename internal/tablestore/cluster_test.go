@@ -327,7 +327,7 @@ func (s *Store) submitBatch(b *store.Batch) store.Result {
 	result := b.Result(store.OpRef{}, b.Records[0].Op.Value.Floor())
 	if b.Records[0].Op.Kind == store.KindCall && result.Code == quipu.CodeOK {
 		var n int64
-		fmt.Sscan(b.Reply(store.OpRef{}), &n)
+		fmt.Sscan(b.Results[0].Reply, &n)
 		result.Value = quipu.Int(n)
 	}
 	return result

@@ -199,14 +199,14 @@ func TestQuotaBatch(t *testing.T) {
 	}
 }
 
-// failingCalls is a backend whose calls fail with the given codes.
-type failingCalls struct {
+// failingOps is a backend whose operations fail with the given codes.
+type failingOps struct {
 	Backend
 	codes [2]quipu.Code
 }
 
-func (b failingCalls) Call(context.Context, []store.Op) ([]store.Result, []string) {
-	return []store.Result{{Code: b.codes[0]}, {Code: b.codes[1]}}, []string{"", ""}
+func (b failingOps) Do(_ context.Context, _ []store.Op, _ []store.Group, results []store.Result) {
+	results[0].Code, results[1].Code = b.codes[0], b.codes[1]
 }
 
 // TestQuotaBatchStatus checks that a batch has an error status only if that status is true of every request.
@@ -219,7 +219,7 @@ func TestQuotaBatchStatus(t *testing.T) {
 		{quipu.CodeNotReady, quipu.CodeUnknown}:    200,
 		{quipu.CodeIDReused, quipu.CodeIDReused}:   200,
 	} {
-		s, err := New(Config{Backend: failingCalls{untouchable{}, codes}})
+		s, err := New(Config{Backend: failingOps{untouchable{}, codes}})
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -148,10 +148,6 @@ func (panickingBackend) List(context.Context, store.ListRequest) (store.ListPage
 	panic(panicMessage)
 }
 
-func (panickingBackend) Call(context.Context, []store.Op) ([]store.Result, []string) {
-	panic(panicMessage)
-}
-
 func (panickingBackend) Size(context.Context, string) (int64, error) { panic(panicMessage) }
 
 // TestBackendPanicCrashes checks that a panic in the store terminates the process instead of being

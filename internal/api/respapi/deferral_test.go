@@ -30,9 +30,9 @@ func deferTails(t *testing.T, b Backend, allowed func() int) Backend {
 			}
 		}
 		b.Submit(&pool.Submission{Ops: s.Ops[:end], Groups: s.Groups, Done: func(head *pool.Submission) {
-			s.Results, s.Replies = head.Results, head.Replies
+			s.Results = head.Results
 			for range s.Ops[end:] {
-				s.Results, s.Replies = append(s.Results, store.Result{Code: store.CodeDeferred}), append(s.Replies, "")
+				s.Results = append(s.Results, store.Result{Code: store.CodeDeferred})
 			}
 			s.Done(s)
 		}})

@@ -11,6 +11,7 @@ import (
 	"github.com/quipudb/quipu/clients/go/client"
 	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/metering"
+	"github.com/quipudb/quipu/internal/naming"
 	"github.com/quipudb/quipu/internal/tool/admin"
 )
 
