@@ -68,7 +68,10 @@ func DecodeOpen(value string) (amount quipu.Decimal, ok bool) {
 func (v *View) loadReservation(id string) (*Reservation, []period) {
 	name := reservationPrefix + id
 	value, exists := v.reader.Get(name)
-	_, isOpen := v.reader.Get(OpenPrefix + id)
+	marker, isOpen := v.reader.Get(OpenPrefix + id)
+	if _, ok := DecodeOpen(marker); isOpen && !ok {
+		v.noteDamaged(OpenPrefix + id)
+	}
 	if !exists {
 		return nil, nil
 	}

@@ -3,6 +3,7 @@ package quota
 import (
 	"context"
 
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/metering"
 	"github.com/quipudb/quipu/internal/quotarules"
 	"github.com/quipudb/quipu/internal/store"
@@ -74,6 +75,12 @@ func (s *Service) read(ctx context.Context, tenant string, c *calendar, inspect 
 		names.results = make([]store.Result, len(names.reads))
 		if err := s.backend.Read(ctx, names.reads, names.results); err != nil {
 			return err
+		}
+		for i := range names.results {
+			// The view reports a wrong kind, with its name.
+			if r := &names.results[i]; r.Code != quipu.CodeOK && r.Code != quipu.CodeWrongKind {
+				return r.Err()
+			}
 		}
 		*c = calendar{loc: c.loc, nowMs: names.results[0].Now}
 	}
