@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"math"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -14,34 +15,80 @@ import (
 	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/metering"
 	"github.com/quipudb/quipu/internal/pool"
+	"github.com/quipudb/quipu/internal/quotarules"
 	"github.com/quipudb/quipu/internal/store"
 	"github.com/quipudb/quipu/internal/testutil/memstore"
+	"github.com/quipudb/quipu/internal/testutil/mutant"
 )
+
+func TestMutantsApply(t *testing.T) { mutant.CheckApply(t) }
 
 // fixture is a service on an in-memory store with a fake clock. Its methods use the tenant t.
 type fixture struct {
-	Service
-	pool  *pool.Pool
+	*Service
 	t     *testing.T
-	nowMs atomic.Int64
-	fault memstore.Fault // for the next commit
+	store *memstore.Store
+	pool  *observedPool
+
+	nowMs, rewindMs atomic.Int64     // log time, and the total of its rewinds
+	clockError      time.Duration    // of the service
+	faults          []memstore.Fault // for the next commits
 }
 
 func newFixture(t *testing.T, zone, now string) *fixture {
 	f := &fixture{t: t}
 	f.setTime(now)
-	nextFault := func(*store.Batch) (fault memstore.Fault) {
-		fault, f.fault = f.fault, memstore.NoFault
-		return fault
-	}
-	var err error
-	f.pool, err = pool.New(pool.Config{Store: memstore.New(memstore.Config{Now: f.now, Fault: nextFault, Evaluator: Evaluator{}})})
+	timestamp := func() time.Time { return time.UnixMilli(f.nowMs.Load() + f.rewindMs.Load()) }
+	f.store = memstore.New(memstore.Config{Now: timestamp, Fault: f.nextFault})
+	p, err := pool.New(pool.Config{Store: f.store, EntryBytes: limit.ShardBatchBytes})
 	if err != nil {
 		t.Fatal(err)
 	}
-	t.Cleanup(f.pool.Close)
-	f.Service = Service{f.pool, &metering.Config{TimeZone: zone}}
+	t.Cleanup(p.Close)
+	f.pool = &observedPool{Pool: p}
+	f.restart(zone)
 	return f
+}
+
+// restart replaces the service with one that has the given default time zone.
+func (f *fixture) restart(zone string) {
+	f.Service = NewService(f.pool, &metering.Config{TimeZone: zone})
+	f.Service.now = func() time.Time { return f.now().Add(f.clockError) }
+}
+
+func (f *fixture) nextFault(*store.Batch) (fault memstore.Fault) {
+	if len(f.faults) > 0 {
+		fault, f.faults = f.faults[0], f.faults[1:]
+	}
+	return fault
+}
+
+// observedPool records deferrals, and has optional hooks that can see and change results.
+type observedPool struct {
+	*pool.Pool
+	deferrals          []quotarules.Verdict // the first of each submission
+	afterDo, afterRead func([]store.Op, []store.Result)
+}
+
+func isDeferred(r store.Result) bool { return r.Code == store.CodeDeferred }
+
+func (p *observedPool) Do(ctx context.Context, ops []store.Op, groups []store.Group, results []store.Result) {
+	p.Pool.Do(ctx, ops, groups, results)
+	if i := slices.IndexFunc(results, isDeferred); i >= 0 {
+		reply, _ := quotarules.DecodeReply(results[i].Reply)
+		p.deferrals = append(p.deferrals, reply.Verdict)
+	}
+	if p.afterDo != nil {
+		p.afterDo(ops, results)
+	}
+}
+
+func (p *observedPool) Read(ctx context.Context, ops []store.Op, results []store.Result) error {
+	err := p.Pool.Read(ctx, ops, results)
+	if p.afterRead != nil {
+		p.afterRead(ops, results)
+	}
+	return err
 }
 
 func (f *fixture) now() time.Time { return time.UnixMilli(f.nowMs.Load()).UTC() }
@@ -49,6 +96,12 @@ func (f *fixture) now() time.Time { return time.UnixMilli(f.nowMs.Load()).UTC() 
 func (f *fixture) setTime(now string) { f.nowMs.Store(parseTime(now).UnixMilli()) }
 
 func (f *fixture) advance(d time.Duration) { f.nowMs.Add(d.Milliseconds()) }
+
+func (f *fixture) rewind(d time.Duration) {
+	f.store.Rewind(d)
+	f.advance(-d)
+	f.rewindMs.Add(d.Milliseconds())
+}
 
 // stored returns the hidden names that start with namePrefix.
 func (f *fixture) stored(namePrefix string) (all []store.ListEntry) {
@@ -163,8 +216,8 @@ func (f *fixture) consume(key, amount string, quotas ...Quota) string {
 	return f.do(Request{Action: Consume, ID: store.RequestID{Key: key}, Quotas: withAmount(amount, quotas)})
 }
 
-func (f *fixture) reserve(id, amount string, timeout time.Duration, quotas ...Quota) string {
-	return f.do(Request{Action: Reserve, ReservationID: id, Quotas: withAmount(amount, quotas), TTLMs: timeout.Milliseconds()})
+func (f *fixture) reserve(id, amount string, ttl time.Duration, quotas ...Quota) string {
+	return f.do(Request{Action: Reserve, ReservationID: id, Quotas: withAmount(amount, quotas), TTLMs: ttl.Milliseconds()})
 }
 
 // settle has no default amount if amount is empty.
@@ -190,7 +243,10 @@ func (f *fixture) reservation(id string) string {
 
 func (f *fixture) check(q Quota) string {
 	status, err := f.Check(f.t.Context(), "t", q)
-	return summarize([]Status{status}, false, err)
+	if err != nil {
+		return summarize(nil, false, err)
+	}
+	return summarize([]Status{status}, false, nil)
 }
 
 // period returns the bounds and the usage of the current period.
@@ -206,7 +262,7 @@ func (f *fixture) period(q Quota) string {
 func (f *fixture) list(namePrefix string) string {
 	var all []Status
 	for req := (store.ListRequest{Tenant: "t", Prefix: namePrefix, Limit: 2}); ; {
-		quotas, next, err := f.List(f.t.Context(), req)
+		quotas, next, err := f.List(f.t.Context(), req, quipu.Decimal{})
 		all, req.After = append(all, quotas...), next
 		if next == "" {
 			return summarize(all, false, err)
@@ -217,7 +273,7 @@ func (f *fixture) list(namePrefix string) string {
 func (f *fixture) listOpen() string {
 	open, _, err := f.ListReservations(f.t.Context(), store.ListRequest{Tenant: "t", Limit: limit.ListPage})
 	if err != nil {
-		f.t.Fatal(err)
+		return summarize(nil, false, err)
 	}
 	var parts []string
 	for _, r := range open {
@@ -253,17 +309,60 @@ func TestConsume(t *testing.T) {
 	f.expect(f.consume("k", "0.1", per(metering.Minute, "other", "1")), "id-reused")
 }
 
-// TestStoredFormat fixes the names and values that later releases must read. A consume needs no hash.
+// TestStoredFormat fixes the bytes that later releases must read from the log and from the state.
 func TestStoredFormat(t *testing.T) {
-	f := newFixture(t, "UTC", noon)
-	f.consume("", "1.5", per(metering.Month, "a/b", "10").from("2026-01-31"))
-	var got []string
-	for _, e := range f.stored(prefix) {
-		got = append(got, fmt.Sprint(e.Name[len(prefix):], "=", e.Value))
+	f := newFixture(t, "UTC", "2030-01-30T23:59:30Z")
+	q := per(metering.Month, "a/b", "10").from("2026-01-31")
+	got := "\n"
+	f.pool.afterDo = func(ops []store.Op, results []store.Result) {
+		got += fmt.Sprintf("%q, fingerprint %x\n", ops[0].Name, store.Fingerprint(&ops[0]))
+		got += fmt.Sprintf("  payload %x\n  reply %x\n", store.Payload(&ops[0]), results[0].Reply)
 	}
-	const period = " period/1896048000/month/a/b/"
-	f.expect(strings.Join(got, " "),
-		"latest/a/b month=1896048000"+period+"date=1769817600"+period+"limit=10"+period+"start=1893369600"+period+"used=1.5")
+	f.reserve("open", "2", 2*time.Minute, q)
+	f.advance(time.Minute)
+	f.consume("k", "1.5", q)
+	f.do(Request{Action: SetUsage, ID: store.RequestID{Key: "s"}, Quotas: []Quota{q.by("3")}, IfUsed: new(dec("1.5"))})
+	f.reserve("done", "4", time.Second, q)
+	f.settle("done", "5")
+	f.delete("d", per(metering.Total, "c", "0"))
+	for _, e := range f.stored(quotarules.Prefix) {
+		got += fmt.Sprintf("%q until %d\n  %x\n", e.Name, e.ExpireAt, e.Packed)
+	}
+	const want = `
+"\x01q/request", fingerprint 0
+  payload 02046f70656ec0a90700000355544301d08d90aa9737000109612f62206d6f6e746804001400be922d808eea860780cb8d8807809fa18907
+  reply 000355544301808eea860780cb8d880714000000040001c0a907dacb8d8807000109612f62206d6f6e746880cb8d88070400000001
+"\x01q/request", fingerprint 3bfa231d6b562f99
+  payload 01000000000355544301b0e293aa9737000109612f62206d6f6e7468028080c89d9deb96f8061400be922d80cb8d8807809fa1890780dcc48a07
+  reply 00035554430180cb8d8807809fa189071400028080c89d9deb96f806000000
+"\x01q/request", fingerprint 8d1a2bd271756603
+  payload 0400000001028080c89d9deb96f8060355544301b0e293aa9737000109612f62206d6f6e7468060014000080b1ef860780ee92880780c2a68907
+  reply 00035554430180cb8d8807809fa1890714000600000000
+"\x01q/request", fingerprint 0
+  payload 0204646f6e65e80700000355544301b0e293aa9737000109612f62206d6f6e746808001400be922d80cb8d8807809fa1890780dcc48a07
+  reply 00035554430180cb8d8807809fa1890714000600080001e8079fcb8d8807000109612f62206d6f6e7468809fa189070800000001
+"\x01q/request", fingerprint 0
+  payload 0304646f6e6500010a00000355544301b0e293aa97370000
+  reply 00035554430180cb8d8807809fa1890714001000000001e8079fcb8d8807010109612f62206d6f6e7468809fa1890708000a0000
+"\x01q/request", fingerprint 9290d47cbef9e897
+  payload 05000000000355544301b0e293aa97370001076320746f74616c000000000000809cccf0af07809cccf0af07
+  reply 01035554430000
+"\x01q/holds/1896048000/1896048120/a/b month" until 1896048120000
+  01dacb8d8807010400
+"\x01q/l/a/b month" until 1901145600000
+  80cb8d8807809fa1890714001000be922d80dcc48a0780dcc48a070080cb8d8807809fa189070180cb8d8807f8cb8d8807
+"\x01q/open/open" until 1896048090000
+  0400
+"\x01q/period/1896048000/a/b month" until 1898467200000
+  808eea860780cb8d880714000000be922d809fa18907809fa1890701f8cb8d8807010400000000
+"\x01q/reservation/done" until 1896134431000
+  e8079fcb8d8807010109612f62206d6f6e7468809fa1890708000a00
+"\x01q/reservation/open" until 1896134490000
+  c0a907dacb8d8807000109612f62206d6f6e746880cb8d880704000000
+`
+	if got != want {
+		t.Errorf("got:%swant:%s", got, want)
+	}
 }
 
 // TestLargestRequest checks that the names, the stored reply and the sums have room for any valid request.
@@ -277,11 +376,11 @@ func TestLargestRequest(t *testing.T) {
 	}
 	id := strings.Repeat("x", quipu.MaxNameBytes)
 	f.reserve(id, part, limit.MaxReservationTTL, quotas...)
-	backend := &recordingBackend{Backend: f.Backend}
-	f.Backend = backend
+	var reply string
+	f.pool.afterDo = func(_ []store.Op, results []store.Result) { reply = results[0].Reply }
 	got := f.consume("k", half, quotas...)
-	if strings.Count(got, half+"+"+part) != len(quotas) || len(backend.reply) > limit.StoredReplyBytes {
-		t.Errorf("got a reply of %d bytes: %s", len(backend.reply), got)
+	if strings.Count(got, half+"+"+part) != len(quotas) || len(reply) > limit.StoredReplyBytes {
+		t.Errorf("got a reply of %d bytes: %s", len(reply), got)
 	}
 	f.expect(f.settle(id, largest), "overflow")
 	if got := f.settle(id, half); !strings.HasSuffix(got, quotas[7].Name+" 17:30 9223372036854775806.222222222222222222+0/"+largest) {
@@ -289,30 +388,8 @@ func TestLargestRequest(t *testing.T) {
 	}
 }
 
-// recordingBackend keeps the last reply, and can run a function before the next listing.
-type recordingBackend struct {
-	Backend
-	reply      string
-	beforeList func()
-}
-
-func (b *recordingBackend) Call(ctx context.Context, ops []store.Op) ([]store.Result, []string) {
-	results, replies := b.Backend.Call(ctx, ops)
-	b.reply = replies[0]
-	return results, replies
-}
-
-func (b *recordingBackend) List(ctx context.Context, req store.ListRequest) (store.ListPage, error) {
-	if run := b.beforeList; run != nil {
-		b.beforeList = nil
-		run()
-	}
-	return b.Backend.List(ctx, req)
-}
-
 func TestInvalidRequests(t *testing.T) {
 	f, q := newFixture(t, "UTC", noon), per(metering.Day, "api", "1")
-	f.expect(f.consume("", "0", q), "invalid amount")
 	f.expect(f.consume("", "-1", q), "invalid amount")
 	f.expect(f.consume("", "1"), "invalid quotas")
 	f.expect(f.consume("", "1", q, per(metering.Day, "api", "2")), "invalid quotas")
@@ -323,7 +400,7 @@ func TestInvalidRequests(t *testing.T) {
 	f.expect(f.consume("", "1", per(metering.Day, strings.Repeat("x", limit.QuotaNameBytes+1), "1")), "invalid name")
 	f.expect(f.consume("", "1", q.from("2030-01-01")), "invalid startDate")
 	f.expect(f.reserve("", "1", time.Second, q), "invalid id")
-	f.expect(f.reserve("r", "0", time.Second, q), "invalid amount")
+	f.expect(f.reserve("r", "-1", time.Second, q), "invalid amount")
 	f.expect(f.reserve("r", "1", 0, q), "invalid ttlMs")
 	f.expect(f.reserve("r", "1", limit.MaxReservationTTL+time.Millisecond, q), "invalid ttlMs")
 	f.expect(f.do(Request{Action: Reserve, ReservationID: "r", Quotas: []Quota{q.by("1")}, TTLMs: math.MaxInt64}), "invalid ttlMs")
@@ -343,7 +420,8 @@ func TestInvalidRequests(t *testing.T) {
 func TestReserveAndSettle(t *testing.T) {
 	f, q := newFixture(t, "UTC", noon), per(metering.Hour, "api", "10")
 	f.expect(f.reserve("a", "6", time.Minute, q), "open api 12:00 0+6/10")
-	f.expect(f.reserve("a", "6", time.Hour, q), "open api 12:00 0+6/10, replayed")
+	f.expect(f.reserve("a", "6", time.Minute, q), "open api 12:00 0+6/10, replayed")
+	f.expect(f.reserve("a", "6", time.Hour, q), "id-reused")
 	f.expect(f.reserve("a", "5", time.Minute, q), "id-reused")
 	f.expect(f.reserve("b", "5", time.Minute, q), "api 12:00 0+6/10, quota-exceeded")
 	f.expect(f.consume("", "5", q), "api 12:00 0+6/10, quota-exceeded")
@@ -357,6 +435,20 @@ func TestReserveAndSettle(t *testing.T) {
 	f.expect(f.settle("b", "12.5"), "settled api 12:00 12.5+0/10, replayed")
 	f.expect(f.reserve("b", "4", time.Minute, q), "settled api 12:00 12.5+0/10, reservation-closed")
 	f.expect(f.listOpen(), "")
+}
+
+func TestZeroAmount(t *testing.T) {
+	f, q := newFixture(t, "UTC", noon), per(metering.Hour, "api", "10")
+	f.expect(f.consume("k", "0", q), "api 12:00 0+0/10")
+	f.expect(f.consume("k", "1", q), "id-reused")
+	f.expect(f.setUsage("", "11", q), "api 12:00 11+0/10")
+	f.expect(f.consume("", "0", q), "api 12:00 11+0/10")
+	f.expect(f.reserve("a", "0", time.Minute, q), "open api 12:00 11+0/10")
+	f.reserve("b", "0", time.Minute, q) // shares the hold
+	f.expect(f.settle("a", "2"), "settled api 12:00 13+0/10")
+	f.expect(f.delete("", q), "reservation-open")
+	f.settle("b", "0")
+	f.expect(f.delete("", q), "deleted=true")
 }
 
 func TestAmountPerQuota(t *testing.T) {
@@ -429,7 +521,8 @@ func TestDelete(t *testing.T) {
 	f.expect(f.consume("k", "1", q), "api 12:00 1+0/10, replayed")
 	f.expect(f.reserve("late", "2", time.Second, q), "expired api 00:00 0+0/0, reservation-closed")
 	f.expect(f.settle("late", "3"), "settled api 00:00 0+0/0")
-	if got := f.stored(prefix); len(got) != 1 {
+	f.advance(time.Minute) // an expired hold is stored until the end of its minute
+	if got := f.stored(quotarules.Prefix); len(got) != 1 {
 		t.Errorf("got %v, want only the reservation", got)
 	}
 
@@ -438,11 +531,11 @@ func TestDelete(t *testing.T) {
 	f.expect(f.list(""), "api 13:00 4+0/10")
 }
 
-// TestDeleteWithEarlierReservation checks that a reservation prevents a deletion even after its period has ended.
+// TestDeleteWithEarlierReservation checks that even a reservation of 0 prevents a deletion after its period has ended.
 func TestDeleteWithEarlierReservation(t *testing.T) {
 	for _, q := range []Quota{per(metering.Minute, "api", "9"), per(metering.Year, "api", "9").from("2026-01-16")} {
 		f := newFixture(t, "Asia/Kathmandu", "2030-01-15T23:59:59.999+05:45")
-		f.reserve("r", "1", limit.MaxReservationTTL, q)
+		f.reserve("r", "0", limit.MaxReservationTTL, q)
 		f.advance(limit.MaxReservationTTL)
 		f.expect(f.delete("", q), "reservation-open")
 		f.consume("", "1", q)
@@ -452,7 +545,7 @@ func TestDeleteWithEarlierReservation(t *testing.T) {
 	}
 }
 
-func TestTimeout(t *testing.T) {
+func TestTTL(t *testing.T) {
 	f, q := newFixture(t, "UTC", noon), per(metering.Hour, "api", "10")
 	f.reserve("late", "6", 1001*time.Millisecond, q)
 	f.reserve("lost", "4", 2*time.Second, q)
@@ -462,7 +555,7 @@ func TestTimeout(t *testing.T) {
 	f.expect(f.check(q), "api 12:00 0+0/10")
 	f.expect(f.list(""), "api 12:00 0+0/10")
 	f.expect(f.listOpen(), "")
-	f.expect(f.reserve("late", "6", time.Minute, q), "expired api 12:00 0+0/10, reservation-closed")
+	f.expect(f.reserve("late", "6", 1001*time.Millisecond, q), "expired api 12:00 0+0/10, reservation-closed")
 	f.expect(f.consume("", "10", q), "api 12:00 10+0/10")
 
 	// A settlement counts in the period of its reservation, until the time to settle ends.
@@ -472,7 +565,7 @@ func TestTimeout(t *testing.T) {
 	f.advance(time.Millisecond)
 	f.expect(f.settle("lost", "4"), "no-reservation")
 	f.advance(time.Hour + limit.MaxReservationTTL)
-	if got := f.stored(prefix); len(got) != 0 {
+	if got := f.stored(quotarules.Prefix); len(got) != 0 {
 		t.Errorf("got %v, want all names expired", got)
 	}
 }
@@ -523,41 +616,137 @@ func TestFaults(t *testing.T) {
 		{func() string { return f.setUsage("s", "7", q) }, "api 12:00 4+0/10", "api 12:00 7+0/10, replayed"},
 		{func() string { return f.delete("d", q) }, "api 12:00 7+0/10", "deleted=true, replayed"},
 	} {
-		f.fault = memstore.FailBefore
+		f.faults = []memstore.Fault{memstore.FailBefore, memstore.LoseResult}
 		f.expect(tc.send(), "not-ready")
 		f.expect(f.check(q), tc.before)
-		f.fault = memstore.LoseResult
 		f.expect(tc.send(), "unknown")
 		f.expect(tc.send(), tc.retry)
 	}
 }
 
-// TestExpiredHolds checks that writes remove the holds of abandoned reservations, and that reads omit them meanwhile.
+// TestExpiredHolds checks that abandoned reservations end on time, and leave nothing in their period.
 func TestExpiredHolds(t *testing.T) {
-	const abandoned = 3*maxRemovedHolds + 1
-	f, q := newFixture(t, "UTC", noon), per(metering.Hour, "api", "100")
+	const abandoned = 150
+	f, q := newFixture(t, "UTC", noon), per(metering.Hour, "api", "1000")
 	f.reserve("kept", "1", time.Hour, q)
+	before := f.stored(quotarules.LatestPrefix)[0].Packed
+	f.holdEvery(time.Second, abandoned, q.by("1"))
 	for i := range abandoned {
-		f.reserve(fmt.Sprint(i), "1", time.Duration(i+1)*time.Second, q)
+		f.advance(time.Second)
+		f.expect(f.check(q), fmt.Sprintf("api 12:00 0+%d/1000", abandoned-i))
 	}
-	f.advance(time.Minute)
-	for i := range 4 {
-		f.expect(f.check(q), fmt.Sprintf("api 12:00 %d+1/100", i))
-		f.consume("", "1", q)
-	}
-	if fields := f.stored(periodPrefix)[1].Value.Floor(); fields != 3 {
-		t.Errorf("the hash has %d fields, want one hold, its sum and its expiry", fields)
-	}
+	f.consume("", "0", q)
+	f.expect(f.stored(quotarules.LatestPrefix)[0].Packed, before)
 }
 
 // TestWriteDuringRead checks that a read does not combine the usage before a settlement with the holds after it.
 func TestWriteDuringRead(t *testing.T) {
+	q := per(metering.Hour, "api", "10")
+	for _, read := range []func(*fixture) string{
+		func(f *fixture) string { return f.check(q) },
+		func(f *fixture) string { return f.list("") },
+		func(f *fixture) string { return f.reservation("r") },
+	} {
+		// Settle after the first read of the store, then after the second, and so on.
+		for turn, reads := 1, 1; turn <= reads; turn++ {
+			f := newFixture(t, "UTC", noon)
+			f.reserve("r", "5", time.Minute, q)
+			before := read(f)
+			reads = 0
+			f.pool.afterRead = func([]store.Op, []store.Result) {
+				if reads++; reads == turn {
+					f.settle("r", "4")
+				}
+			}
+			got := read(f)
+			f.pool.afterRead = nil
+			if after := read(f); got != before && got != after {
+				t.Errorf("settled after read %d: got %q, want %q or %q", turn, got, before, after)
+			}
+		}
+	}
+}
+
+func TestFailedRead(t *testing.T) {
+	f := newFixture(t, "UTC", noon)
+	f.pool.afterRead = func(ops []store.Op, results []store.Result) {
+		if ops[0].Kind == store.KindGetPacked {
+			results[0] = store.Result{Code: quipu.CodeNotReady}
+		}
+	}
+	f.expect(f.check(per(metering.Hour, "api", "10")), "not-ready")
+	f.expect(f.reservation("r"), "not-ready")
+}
+
+// TestWrongKind replaces each name with a counter. Package quotarules tests damaged bytes.
+func TestWrongKind(t *testing.T) {
+	q := per(metering.Hour, "api", "10")
+	for _, name := range []string{"l/", "holds/", "period/", "reservation/", "open/"} {
+		t.Run(name, func(t *testing.T) {
+			f := newFixture(t, "UTC", "2030-01-15T12:59:00Z")
+			f.reserve("r", "1", time.Hour, q)
+			if name == "period/" {
+				f.advance(time.Minute)
+				f.consume("", "1", q)
+			}
+			victim := f.stored(quotarules.Prefix + name)[0].Name
+			_, err := metering.Commit(t.Context(), f.pool, []store.Op{
+				{Kind: store.KindDelete, Tenant: "t", Name: victim},
+				{Kind: store.KindSet, Tenant: "t", Name: victim},
+			})
+			if err != nil {
+				t.Fatal(err)
+			}
+			before, want := fmt.Sprint(f.stored("")), quipu.CodeWrongKind.String()
+			f.expect(f.reserve("r", "1", time.Hour, q), want)
+			f.expect(f.settle("r", "1"), want)
+			f.expect(f.reservation("r"), want)
+			switch name {
+			case "l/", "holds/":
+				f.expect(f.consume("", "1", q), want)
+				f.expect(f.reserve("new", "1", time.Hour, q), want)
+				f.expect(f.setUsage("", "1", q), want)
+				f.expect(f.delete("", q), want)
+				f.expect(f.check(q), want)
+				f.expect(f.list(""), want)
+			case "period/":
+				f.expect(f.delete("", q), want)
+			case "open/":
+				f.expect(f.listOpen(), want)
+			}
+			f.expect(fmt.Sprint(f.stored("")), before)
+		})
+	}
+}
+
+// TestClockReset checks that each period keeps its usage, and that an expired reservation stays expired.
+func TestClockReset(t *testing.T) {
 	f, q := newFixture(t, "UTC", noon), per(metering.Hour, "api", "10")
-	f.reserve("expired", "1", time.Second, q)
-	f.reserve("open", "5", time.Hour, q)
-	f.advance(time.Second)
-	f.Backend = &recordingBackend{Backend: f.Backend, beforeList: func() { f.settle("open", "5") }}
-	f.expect(f.check(q), "api 12:00 5+0/10")
+	f.consume("", "6", q)
+	f.reserve("before", "3", time.Minute, q)
+	f.advance(time.Hour)
+	f.reserve("during", "2", time.Minute, q)
+	f.rewind(time.Hour)
+	f.expect(f.list(""), "api 12:00 6+0/10")
+	f.expect(f.reservation("before"), "expired api 12:00 6+0/10")
+	f.expect(f.consume("", "4", q), "api 12:00 10+0/10")
+	f.expect(f.delete("", q), "reservation-open")
+	f.expect(f.settle("during", "1"), "settled api 13:00 1+0/10")
+	f.advance(time.Hour)
+	f.expect(f.consume("", "1", q), "api 13:00 2+0/10")
+}
+
+func TestDeleteAfterClockReset(t *testing.T) {
+	f, q := newFixture(t, "UTC", noon), per(metering.Hour, "api", "10")
+	f.consume("", "6", q)
+	f.reserve("r", "1", time.Minute, q) // keeps the period during the jump
+	f.advance(3 * time.Hour)
+	f.consume("", "7", q)
+	f.rewind(3 * time.Hour)
+	f.expect(f.delete("", q), "deleted=true")
+	f.expect(f.consume("", "1", q), "api 12:00 1+0/10")
+	f.advance(3 * time.Hour)
+	f.expect(f.consume("", "1", q), "api 15:00 1+0/10")
 }
 
 // TestPeriods checks that a quota stays exhausted for exactly its period.
@@ -586,7 +775,7 @@ func TestPeriods(t *testing.T) {
 				q = q.from(tc.startDate)
 			}
 			f.consume("", "1", q)
-			f.Config = &metering.Config{TimeZone: "Asia/Tokyo"} // the tenant's zone is now fixed
+			f.restart("Asia/Tokyo") // the tenant's zone is now fixed
 			f.setTime(tc.end)
 			f.advance(-time.Millisecond)
 			f.consume("", "1", q)
@@ -634,7 +823,7 @@ func TestChangeOfStartDate(t *testing.T) {
 	f.expect(f.period(changed), "2030-01-01T00:00:00Z 2030-02-01T00:00:00Z 10")
 
 	f.setTime("2030-02-19T00:00:00Z")
-	quotas, _, err := f.List(t.Context(), store.ListRequest{Tenant: "t", Limit: 1})
+	quotas, _, err := f.List(t.Context(), store.ListRequest{Tenant: "t", Limit: 1}, quipu.Decimal{})
 	if err != nil || quotas[0].Period.Day() != 1 || quotas[0].ResetAt.Day() != 20 {
 		t.Errorf("got %+v, %v; want the period from the 1st to the 20th", quotas, err)
 	}
@@ -656,22 +845,7 @@ func TestList(t *testing.T) {
 	f.expect(f.list("a"), "a 12:00 1+2/9, a m 12:00 1+0/7")
 }
 
-// otherEvaluator stands for the evaluator of a release that does not know a call.
-type otherEvaluator struct{}
-
-func (otherEvaluator) Evaluate(dst []byte, _ string, _ *store.Call, _ store.Tx) ([]byte, bool) {
-	return append(dst, "-ERR unknown\r\n"...), false
-}
-
-func TestUnsupportedCall(t *testing.T) {
+func TestUnknownAction(t *testing.T) {
 	f := newFixture(t, "UTC", noon)
-	f.expect(f.do(Request{Action: Delete + 1, Quotas: []Quota{per(metering.Day, "api", "1")}}), "not-ready")
-
-	p, err := pool.New(pool.Config{Store: memstore.New(memstore.Config{Evaluator: otherEvaluator{}})})
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer p.Close()
-	f.Backend = p
-	f.expect(f.consume("", "1", per(metering.Day, "api", "1")), "not-ready")
+	f.expect(f.do(Request{Action: Delete + 1, Quotas: []Quota{per(metering.Day, "api", "1")}}), "invalid")
 }

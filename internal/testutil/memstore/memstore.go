@@ -45,6 +45,7 @@ type Store struct {
 	model       *model.Model
 	incarnation [16]byte
 	sequence    uint64
+	rewindMs    int64 // the total of all rewinds
 }
 
 var _ store.Store = (*Store)(nil)
@@ -122,6 +123,14 @@ func (s *Store) Apply(incarnation [16]byte, sequence uint64, b *store.Batch) sto
 	return s.model.Apply(s.now(), incarnation, sequence, b)
 }
 
+// Rewind sets log time back by d. It then stays that much further behind Config.Now.
+func (s *Store) Rewind(d time.Duration) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.rewindMs += d.Milliseconds()
+	s.model.Rewind(s.now(), s.rewindMs)
+}
+
 // Resident implements store.Store.
 func (s *Store) Resident([]store.Op, []uint64, []uint32) bool { return true }
 
@@ -155,7 +164,7 @@ func (s *Store) List(_ context.Context, req store.ListRequest) (store.ListPage, 
 	defer s.mu.Unlock()
 	s.sweep()
 	page := s.model.List(req)
-	page.Now = max(page.Now, s.now())
+	page.Now = max(page.Now, s.now()-s.rewindMs)
 	return page, nil
 }
 
