@@ -133,12 +133,14 @@ func (w *sender) newOp(p *pendingRequest, followsPrevious bool) store.Op {
 
 // typicalRoom returns enough room for most requests, even on quotas with many open reservations.
 func (r *Request) typicalRoom() int {
-	const roomPerQuota, quotasPerReservation = 192, 4
+	const quotasPerReservation = 4 // a Settle need not list them
 	switch r.Action {
+	case Consume:
+		return 96 * (len(r.Quotas) - 1) // for a new period; the operation's overhead pays for one
 	case Reserve:
-		return roomPerQuota * len(r.Quotas)
+		return 192 * len(r.Quotas)
 	case Settle:
-		return roomPerQuota * max(len(r.Quotas), quotasPerReservation)
+		return 288 * max(len(r.Quotas), quotasPerReservation)
 	}
 	return 0
 }
