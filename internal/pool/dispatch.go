@@ -111,7 +111,7 @@ func (p *Pool) commit() time.Duration {
 		now, maxInFlight := p.now(), p.storeCapacity()
 		p.mu.Lock()
 		p.committerScheduled = false
-		if delay := p.dispatch(now, maxInFlight); delay > 0 {
+		if delay := p.gatherAndDispatch(now, maxInFlight); delay > 0 {
 			return delay
 		}
 	}

@@ -60,7 +60,7 @@ type firstSubmission struct {
 
 // submitAndWait submits s and waits until s.Done signals on done. It cancels s if ctx is done first.
 func (p *Pool) submitAndWait(ctx context.Context, s *Submission, done <-chan struct{}) {
-	p.Submit(s)
+	p.submitAndGather(s)
 	// Check done first, so that a completed call takes priority over a canceled context.
 	select {
 	case <-done:

@@ -2,9 +2,10 @@
 // each batch to the store, and returns each caller's results.
 //
 // New submissions queue up while a batch is being committed. The next batch is sent as soon as the
-// store has capacity, or after a short delay if more callers are expected (linger.go). Plain adds to
-// the same counter are coalesced, so a hot counter costs one record per batch. A submission is cold if
-// its data must first be loaded from disk. A [Meter] can add node counter updates to each batch.
+// store has capacity, or after a short delay if more callers are expected (linger.go, gather.go).
+// Plain adds to the same counter are coalesced, so a hot counter costs one record per batch. A
+// submission is cold if its data must first be loaded from disk. A [Meter] can add node counter
+// updates to each batch.
 //
 // Tenants share the pool fairly. Each tenant has its own flow in a fair queue (queue.go). Batches and the
 // bytes in flight are kept small, because a submission cannot overtake a batch that has been sent.
@@ -45,6 +46,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"runtime"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -131,6 +133,7 @@ type Pool struct {
 	expirer     background.Task
 	loaders     []*loader
 	calls       sync.Pool // *call values for Do
+	yield       func()    // runtime.Gosched, except in tests
 
 	capacityVersion atomic.Uint32 // incremented by each capacity notification from the store
 
@@ -140,8 +143,9 @@ type Pool struct {
 	usage              queueUsage
 	arrivals           uint64 // number of submissions accepted so far
 	pending            int    // accepted submissions whose Done has not returned
-	dispatching        bool   // a goroutine is building or submitting a batch
+	dispatching        bool   // a goroutine is gathering, building or submitting a batch
 	committerScheduled bool   // the committer will run again without another Wake
+	gathersLeft        int    // batches that will still gather
 	linger             linger
 	inflight           []*inflightBatch
 	free               []*inflightBatch // for reuse
@@ -168,6 +172,7 @@ func New(cfg Config) (*Pool, error) {
 		p.entryBytes -= meterBytes
 	}
 	p.calls.New = newCall
+	p.yield = runtime.Gosched
 	p.expiry = expirySchedule{nextScan: background.Never, canceled: make(map[*Submission]struct{})}
 	runner := cfg.Background
 	if runner == nil {
@@ -196,18 +201,16 @@ func (p *Pool) now() time.Duration { return p.cfg.Now().Sub(p.started) }
 
 // Submit queues s, and may commit a batch on the calling goroutine. See [Submission] for how results
 // are delivered.
-func (p *Pool) Submit(s *Submission) {
-	now := p.now()
-	s.prepare()
-	s.expiresAt = p.deadlineFor(s, now)
-	maxInFlight := p.storeCapacity()
-	p.mu.Lock()
-	p.enqueue(s)
-	p.scheduleCommitter(p.dispatch(now, maxInFlight))
-}
+func (p *Pool) Submit(s *Submission) { p.SubmitAll([]*Submission{s}) }
 
 // SubmitAll is like Submit for several submissions. They share a batch if they fit.
 func (p *Pool) SubmitAll(ss []*Submission) {
+	now, maxInFlight := p.lockAndEnqueue(ss...)
+	p.scheduleCommitter(p.dispatch(now, maxInFlight))
+}
+
+// lockAndEnqueue queues or rejects each submission. It returns with p.mu held, for dispatch.
+func (p *Pool) lockAndEnqueue(ss ...*Submission) (time.Duration, capacity) {
 	now := p.now()
 	for _, s := range ss {
 		s.prepare()
@@ -218,7 +221,7 @@ func (p *Pool) SubmitAll(ss []*Submission) {
 	for _, s := range ss {
 		p.enqueue(s)
 	}
-	p.scheduleCommitter(p.dispatch(now, maxInFlight))
+	return now, maxInFlight
 }
 
 // deadlineFor returns the deadline of s on the pool's clock.
