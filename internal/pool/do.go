@@ -29,7 +29,7 @@ func newCall() any {
 func (p *Pool) Do(ctx context.Context, ops []store.Op, groups []store.Group, results []store.Result) {
 	c := p.calls.Get().(*call)
 	c.Ops, c.Groups = ops, groups
-	c.Deadline, _ = ctx.Deadline()
+	c.Deadline = deadlineOf(ctx)
 	first, _ := ctx.Value(firstSubmissionKey{}).(*firstSubmission)
 	if first != nil && first.arrival != 0 {
 		c.Resubmitted, c.Requests = true, -1

@@ -121,8 +121,7 @@ func (r *Router) Do(ctx context.Context, ops []store.Op, groups []store.Group, r
 		r.pools[shard].Do(ctx, ops, groups, results)
 		return
 	}
-	deadline, _ := ctx.Deadline()
-	r.commitSplit(ctx, &Submission{Ops: ops, Groups: groups, Deadline: deadline, Results: results})
+	r.commitSplit(ctx, &Submission{Ops: ops, Groups: groups, Deadline: deadlineOf(ctx), Results: results})
 }
 
 // Stale returns a reader of every shard's local state, and the age of the oldest state.

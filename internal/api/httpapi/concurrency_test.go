@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/quipudb/quipu/clients/go/quipu"
+	"github.com/quipudb/quipu/internal/pool"
 	"github.com/quipudb/quipu/internal/store"
 )
 
@@ -26,6 +27,8 @@ type queuedBackend struct {
 const queuedCapacity = 100
 
 func (b queuedBackend) Do(ctx context.Context, ops []store.Op, _ []store.Group, results []store.Result) {
+	ctx, cancel := pool.WithTimer(ctx)
+	defer cancel()
 	select {
 	case b.turns[ops[0].Tenant] <- struct{}{}:
 		time.Sleep(time.Second / queuedCapacity)

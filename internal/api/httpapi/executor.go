@@ -10,6 +10,7 @@ import (
 
 	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/limit"
+	"github.com/quipudb/quipu/internal/pool"
 	"github.com/quipudb/quipu/internal/store"
 	"github.com/quipudb/quipu/internal/wire"
 )
@@ -49,12 +50,15 @@ func (e *executor) serveTenant(r *http.Request, kind store.Kind, serve func(cont
 	return serve(ctx, op.Tenant)
 }
 
+// commitContext returns a context whose deadline applies only to commits. See [pool.WithDeadline].
+func (e *executor) commitContext(r *http.Request) context.Context {
+	return pool.WithDeadline(r.Context(), time.Now().Add(e.deadline))
+}
+
 // commit executes ops, which must have been admitted, and returns their results.
 func (e *executor) commit(r *http.Request, ops []store.Op, groups []store.Group) []store.Result {
-	ctx, cancel := context.WithTimeout(r.Context(), e.deadline)
-	defer cancel()
 	results := make([]store.Result, len(ops))
-	e.backend.Do(ctx, ops, groups, results)
+	e.backend.Do(e.commitContext(r), ops, groups, results)
 	return results
 }
 

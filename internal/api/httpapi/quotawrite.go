@@ -2,7 +2,6 @@ package httpapi
 
 import (
 	"cmp"
-	"context"
 	"fmt"
 	"net/http"
 	"slices"
@@ -327,9 +326,7 @@ func (a quotaAPI) execute(r *http.Request, requests ...quota.Request) ([]quota.R
 	if err := a.admit(r, slices.Repeat([]store.Op{op}, len(requests))...); err != nil {
 		return nil, err
 	}
-	ctx, cancel := context.WithTimeout(r.Context(), a.deadline)
-	defer cancel()
-	return a.quotas.Do(ctx, op.Tenant, requests...), nil
+	return a.quotas.Do(a.commitContext(r), op.Tenant, requests...), nil
 }
 
 // handleQuotaBatch requires an ID in each request, so that a load balancer may retry any batch. It ignores the ID in the header.

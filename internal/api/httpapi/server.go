@@ -34,7 +34,7 @@ import (
 
 // Backend executes the server's operations. It is implemented by *pool.Pool and *pool.Router.
 type Backend interface {
-	// Do commits ops and stores one result per operation in results.
+	// Do commits ops and stores one result per operation in results. It observes [pool.WithDeadline].
 	Do(ctx context.Context, ops []store.Op, groups []store.Group, results []store.Result)
 	// AtomicLimits returns the limits on a group.
 	AtomicLimits() pool.AtomicLimits

@@ -147,6 +147,11 @@ func (r *Request) typicalRoom() int {
 
 // correct updates the guesses from the deferral of the first pending request.
 func (w *sender) correct(ctx context.Context, deferral *store.Result) error {
+	ctx, cancel := pool.WithTimer(ctx)
+	defer cancel()
+	if ctx.Err() != nil {
+		return &quipu.Error{Code: quipu.CodeDeadline} // another attempt could end as unknown
+	}
 	reply, ok := quotarules.DecodeReply(deferral.Reply)
 	if !ok {
 		return undecodable(deferral)
