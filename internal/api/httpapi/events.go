@@ -156,11 +156,7 @@ func (a usageAPI) handlePostEvents(w http.ResponseWriter, r *http.Request) error
 			a.rejected.record(op.Tenant, events[i].Series, response.Results[i])
 		}
 	}
-	encoded, err := encodeEventsResponse(response, wantsQuotedInts(r))
-	if err != nil {
-		return err
-	}
-	return writeRawJSON(w, http.StatusOK, encoded)
+	return writeEncoded(w, r, response, encodeEventsResponse)
 }
 
 func (a usageAPI) rejectionDetail(status usage.Status) string {

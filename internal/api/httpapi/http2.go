@@ -44,6 +44,7 @@ func enableHTTP2(server *http.Server) {
 
 // startHTTP2 replaces the connection's reservation for a header with the fixed one.
 func (c *conn) startHTTP2() {
+	c.writing = make(chan struct{}, 1)
 	c.http2.Store(true)
 	c.account.Shrink(http2Bytes)
 	if c.account.Reserve(http2Bytes) != nil {
@@ -140,8 +141,10 @@ func flush(w http.ResponseWriter) {
 // Write keeps an HTTP/2 connection from reading while it blocks. Otherwise net/http would queue thousands of replies
 // for a client that sends pings and never reads.
 func (c *conn) Write(p []byte) (int, error) {
-	c.writing <- struct{}{}
-	defer func() { <-c.writing }()
+	if c.http2.Load() {
+		c.writing <- struct{}{}
+		defer func() { <-c.writing }()
+	}
 	return c.Conn.Write(p)
 }
 

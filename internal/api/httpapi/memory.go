@@ -109,7 +109,7 @@ func (l *listener) Accept() (net.Conn, error) {
 		}
 		account, err := l.group.Open(l.connBytes, func() { nc.Close() })
 		if err == nil {
-			return &conn{Conn: nc, group: l.group, account: account, bufferBytes: l.bufferBytes, writing: make(chan struct{}, 1)}, nil
+			return &conn{Conn: nc, group: l.group, account: account, bufferBytes: l.bufferBytes}, nil
 		}
 		nc.Close()
 	}
@@ -124,7 +124,7 @@ type conn struct {
 	bufferBytes int
 	http2       atomic.Bool
 	state       atomic.Int32  // an http.ConnState, for pacedListener
-	writing     chan struct{} // full during a Write
+	writing     chan struct{} // full during a Write; valid once http2 is true
 	parent      *conn         // the connection of a stream, or nil
 
 	mu          sync.Mutex // net/http also reads on a background goroutine

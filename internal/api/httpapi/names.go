@@ -161,7 +161,7 @@ func handleWrite[Body any](a nameAPI, kind store.Kind, apply func(*Body, *store.
 		if res.Kind != store.KindNone {
 			setETag(w, res.Revision)
 		}
-		return writeJSON(w, r, newWriteResponse(&op, res))
+		return writeRawJSON(w, http.StatusOK, newWriteResponse(&op, res).encode(wantsQuotedInts(r)))
 	}
 }
 

@@ -303,13 +303,13 @@ func (a quotaAPI) serveWrite(w http.ResponseWriter, r *http.Request, req quota.R
 	a.setIdempotencyHeaders(w, req.ID, result.Replayed)
 	switch req.Action {
 	case quota.Consume:
-		return writeJSON(w, r, consumption(result))
+		return writeEncoded(w, r, consumption(result), encodeConsumption)
 	case quota.SetUsage:
 		return writeJSON(w, r, &result.Quotas[0])
 	case quota.Delete:
 		return writeJSON(w, r, quotaDeletedJSON{result.Deleted})
 	default:
-		return writeJSON(w, r, result.Reservation)
+		return writeEncoded(w, r, result.Reservation, encodeReservation)
 	}
 }
 
@@ -370,7 +370,7 @@ func (a quotaAPI) handleQuotaBatch(w http.ResponseWriter, r *http.Request) error
 	if err := commonFailure(response); err != nil {
 		return err
 	}
-	return writeJSON(w, r, quotaResultsJSON{response})
+	return writeEncoded(w, r, quotaResultsJSON{response}, encodeQuotaResults)
 }
 
 // commonFailure returns an error if all requests of a batch failed for the same reason that is not their own: a temporary

@@ -404,6 +404,17 @@ func writeJSON(w http.ResponseWriter, r *http.Request, v any) error {
 	return writeRawJSON(w, http.StatusOK, append(body, '\n'))
 }
 
+// writeEncoded is like writeJSON, with a handwritten encoder.
+func writeEncoded[T any](
+	w http.ResponseWriter, r *http.Request, v T, encode func(v T, quoted bool) ([]byte, error),
+) error {
+	body, err := encode(v, wantsQuotedInts(r))
+	if err != nil {
+		return err
+	}
+	return writeRawJSON(w, http.StatusOK, body)
+}
+
 func encodeError(err error) error {
 	return &quipu.Error{Code: quipu.CodeUnknown, Message: "cannot encode the response", Cause: err}
 }

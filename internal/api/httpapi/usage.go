@@ -139,11 +139,7 @@ func (a usageAPI) handleUsage(w http.ResponseWriter, r *http.Request) error {
 			_ = usage.WriteCSV(w, report, query.By) // fails only if the connection does
 			return nil
 		}
-		body, err := encodeUsage(*report, wantsQuotedInts(r))
-		if err != nil {
-			return err
-		}
-		return writeRawJSON(w, http.StatusOK, body)
+		return writeEncoded(w, r, *report, encodeUsage)
 	})
 }
 

@@ -1,0 +1,157 @@
+package httpapi
+
+import (
+	"strconv"
+	"time"
+
+	"github.com/go-json-experiment/json"
+	"github.com/go-json-experiment/json/jsontext"
+
+	"github.com/quipudb/quipu/clients/go/quipu"
+)
+
+// The encoders in this file produce the same bytes as writeJSON. Only errors use reflection.
+
+func encodeConsumption(c *quipu.Consumption, quoted bool) ([]byte, error) {
+	e := newQuotaEncoder(1, quoted)
+	e.consumption(c)
+	return e.finish()
+}
+
+func encodeReservation(r *quipu.Reservation, quoted bool) ([]byte, error) {
+	e := newQuotaEncoder(1, quoted)
+	e.reservation(r)
+	return e.finish()
+}
+
+func encodeQuotaResults(response quotaResultsJSON, quoted bool) ([]byte, error) {
+	e := newQuotaEncoder(len(response.Results), quoted)
+	e.raw(`{"results":[`)
+	for i, result := range response.Results {
+		e.startElement(i)
+		switch {
+		case result.Consumption != nil:
+			e.raw(`"consumption":`)
+			e.consumption(result.Consumption)
+		case result.Reservation != nil:
+			e.raw(`"reservation":`)
+			e.reservation(result.Reservation)
+		default:
+			e.raw(`"error":`)
+			body, err := json.Marshal(result.Error, encodeOptions[quoted])
+			e.update(append(e.out, body...), err)
+		}
+		e.raw("}")
+	}
+	e.raw("]}")
+	return e.finish()
+}
+
+// quotaEncoder builds one response. Its errors are reported by finish. An argument named prefix is
+// the JSON that precedes a value.
+type quotaEncoder struct {
+	out    []byte
+	err    error
+	quoted bool
+}
+
+func newQuotaEncoder(results int, quoted bool) *quotaEncoder {
+	const typicalResultBytes = 288
+	return &quotaEncoder{out: make([]byte, 0, results*typicalResultBytes), quoted: quoted}
+}
+
+func (e *quotaEncoder) finish() ([]byte, error) {
+	if e.err != nil {
+		return nil, encodeError(e.err)
+	}
+	return append(e.out, '\n'), nil
+}
+
+func (e *quotaEncoder) consumption(c *quipu.Consumption) {
+	e.raw(`{"quotas":[`)
+	for i := range c.Quotas {
+		e.startElement(i)
+		e.statusFields(&c.Quotas[i])
+		e.raw("}")
+	}
+	e.boolean(`],"replayed":`, c.Replayed)
+	e.raw("}")
+}
+
+func (e *quotaEncoder) reservation(r *quipu.Reservation) {
+	e.text(`{"id":`, r.ID)
+	e.text(`,"state":`, string(r.State))
+	e.decimal(`,"amount":`, r.Amount)
+	e.decimal(`,"settled":`, r.Settled)
+	e.time(`,"expiresAt":`, r.ExpiresAt)
+	e.time(`,"settleBy":`, r.SettleBy)
+	e.raw(`,"quotas":[`)
+	for i := range r.Quotas {
+		q := &r.Quotas[i]
+		e.startElement(i)
+		e.statusFields(&q.QuotaStatus)
+		e.decimal(`,"amount":`, q.Amount)
+		e.decimal(`,"settled":`, q.Settled)
+		e.raw("}")
+	}
+	e.boolean(`],"replayed":`, r.Replayed)
+	e.raw("}")
+}
+
+func (e *quotaEncoder) statusFields(s *quipu.QuotaStatus) {
+	e.text(`"name":`, s.Name)
+	e.text(`,"step":`, s.Step)
+	if !s.Period.IsZero() {
+		e.time(`,"period":`, s.Period)
+	}
+	if !s.ResetAt.IsZero() {
+		e.time(`,"resetAt":`, s.ResetAt)
+	}
+	if s.ResetInMs != 0 {
+		e.decimal(`,"resetInMs":`, quipu.Int(s.ResetInMs))
+	}
+	e.decimal(`,"limit":`, s.Limit)
+	e.decimal(`,"used":`, s.Used)
+	e.decimal(`,"reserved":`, s.Reserved)
+	e.decimal(`,"remaining":`, s.Remaining)
+}
+
+// startElement opens the object at index i of an array.
+func (e *quotaEncoder) startElement(i int) {
+	if i > 0 {
+		e.raw(",")
+	}
+	e.raw("{")
+}
+
+func (e *quotaEncoder) raw(s string) { e.out = append(e.out, s...) }
+
+func (e *quotaEncoder) boolean(prefix string, b bool) {
+	e.raw(prefix)
+	e.out = strconv.AppendBool(e.out, b)
+}
+
+func (e *quotaEncoder) decimal(prefix string, d quipu.Decimal) {
+	e.raw(prefix)
+	e.out = appendDecimal(e.out, d, e.quoted)
+}
+
+func (e *quotaEncoder) text(prefix, s string) {
+	e.raw(prefix)
+	e.update(jsontext.AppendQuote(e.out, s))
+}
+
+func (e *quotaEncoder) time(prefix string, t time.Time) {
+	e.raw(prefix)
+	e.raw(`"`)
+	e.update(t.AppendText(e.out))
+	e.raw(`"`)
+}
+
+// update takes the results of an append that can fail.
+func (e *quotaEncoder) update(out []byte, err error) {
+	e.out = out
+	if e.err == nil {
+		e.err = err
+	}
+}
