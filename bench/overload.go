@@ -4,7 +4,9 @@ import (
 	"bytes"
 	"errors"
 	"fmt"
+	"io"
 	"math/rand/v2"
+	"net"
 	"net/http"
 	"os"
 	"slices"
@@ -69,7 +71,7 @@ type retryingApp struct {
 	succeeded atomic.Int64
 
 	mu   sync.Mutex
-	idle []*h.HTTPConn
+	idle []*http.Client // unlike an HTTPConn, each notices if the server closes its idle connection
 }
 
 // offer starts writes at a fixed rate, without waiting for earlier ones. It returns the rate of successes in that time.
@@ -101,12 +103,8 @@ func (a *retryingApp) write() (err error) {
 
 func (a *retryingApp) send(body []byte, id string) error {
 	conn := a.takeConn()
-	response, err := conn.Do(http.MethodPost, "/v1/batch?atomic=true", body, "Idempotency-Key", id)
-	if err == nil && bytes.Count(response, []byte(`"outcome":"applied"`)) != a.batch {
-		err = errors.New("the batch was not applied")
-	}
-	if err != nil {
-		conn.Close()
+	if err := a.post(conn, body, id); err != nil {
+		conn.CloseIdleConnections()
 		return err
 	}
 	a.mu.Lock()
@@ -115,7 +113,25 @@ func (a *retryingApp) send(body []byte, id string) error {
 	return nil
 }
 
-func (a *retryingApp) takeConn() *h.HTTPConn {
+func (a *retryingApp) post(conn *http.Client, body []byte, id string) error {
+	url := "http://" + a.target.HTTP + "/v1/batch?atomic=true"
+	req := h.Must(http.NewRequest(http.MethodPost, url, bytes.NewReader(body)))
+	req.GetBody = nil // disables the transport's retry of a request with an Idempotency-Key
+	req.Header.Set("Content-Type", "application/json")
+	req.Header.Set("Idempotency-Key", id)
+	resp, err := conn.Do(req)
+	if err != nil {
+		return err
+	}
+	defer resp.Body.Close()
+	response, err := io.ReadAll(resp.Body)
+	if err == nil && bytes.Count(response, []byte(`"outcome":"applied"`)) != a.batch {
+		return errors.New("the batch was not applied")
+	}
+	return err
+}
+
+func (a *retryingApp) takeConn() *http.Client {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if last := len(a.idle) - 1; last >= 0 {
@@ -123,13 +139,14 @@ func (a *retryingApp) takeConn() *h.HTTPConn {
 		a.idle = a.idle[:last]
 		return conn
 	}
-	conn := a.target.DialHTTP()
-	conn.SetTimeout(3 * time.Second)
-	return conn
+	const timeout = 3 * time.Second
+	dialer := &net.Dialer{Timeout: timeout} // a dial outlives its request
+	transport := &http.Transport{DialContext: dialer.DialContext, DisableCompression: true}
+	return &http.Client{Timeout: timeout, Transport: transport}
 }
 
 func (a *retryingApp) close() {
 	for _, conn := range a.idle {
-		conn.Close()
+		conn.CloseIdleConnections()
 	}
 }

@@ -1,11 +1,8 @@
 package harness
 
 import (
-	"bytes"
 	"context"
 	"crypto/tls"
-	"fmt"
-	"net"
 	"net/http"
 	"os"
 	"path/filepath"
@@ -64,59 +61,6 @@ func (t Target) GoClient(tenant string) *client.Client {
 		Servers: []string{t.HTTP}, Token: t.Token, TLS: t.TLS(), Tenant: tenant,
 		Timeout: time.Minute, AttemptTimeout: time.Minute,
 	}))
-}
-
-// An HTTPConn sends one request at a time. It never retries a write.
-type HTTPConn struct {
-	target   Target
-	client   http.Client
-	response bytes.Buffer
-}
-
-// DialHTTP returns a connection, which is opened on first use and after a failure.
-func (t Target) DialHTTP() *HTTPConn {
-	transport := &http.Transport{TLSClientConfig: t.TLS(), DisableCompression: true}
-	return &HTTPConn{target: t, client: http.Client{Timeout: 2 * time.Minute, Transport: transport}}
-}
-
-// SetTimeout limits the duration of each request. The default is two minutes.
-func (c *HTTPConn) SetTimeout(d time.Duration) {
-	c.client.Timeout = d
-	c.client.Transport.(*http.Transport).DialContext = (&net.Dialer{Timeout: d}).DialContext // a dial outlives its request
-}
-
-// Close closes the connection.
-func (c *HTTPConn) Close() { c.client.CloseIdleConnections() }
-
-// Do sends a request. header holds pairs of a name and a value. Any status other than 200 is an error. The response
-// is valid until the next call.
-func (c *HTTPConn) Do(method, path string, body []byte, header ...string) (response []byte, err error) {
-	url := "http://" + c.target.HTTP + path
-	if c.target.Cert != nil {
-		url = "https://" + c.target.HTTP + path
-	}
-	req := Must(http.NewRequest(method, url, bytes.NewReader(body)))
-	req.GetBody = nil // disables the transport's retry of a request with an Idempotency-Key
-	req.Header.Set("Content-Type", "application/json")
-	if c.target.Token != "" {
-		req.Header.Set("Authorization", "Bearer "+c.target.Token)
-	}
-	for i := 0; i < len(header); i += 2 {
-		req.Header.Set(header[i], header[i+1])
-	}
-	resp, err := c.client.Do(req)
-	if err != nil {
-		return nil, err
-	}
-	defer resp.Body.Close()
-	c.response.Reset()
-	if _, err := c.response.ReadFrom(resp.Body); err != nil {
-		return nil, err
-	}
-	if resp.StatusCode != http.StatusOK {
-		return nil, fmt.Errorf("%s %s: %s: %.300s", method, url, resp.Status, &c.response)
-	}
-	return c.response.Bytes(), nil
 }
 
 // Do sends one request on a new connection. See [HTTPConn.Do].
