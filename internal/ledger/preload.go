@@ -96,9 +96,12 @@ func forEachOp(entries [][]byte, do func(op *store.Op, hash uint64)) error {
 			continue
 		}
 		for i := range e.Batch.Records {
-			if r := &e.Batch.Records[i]; isCall(&r.Op) {
+			switch r := &e.Batch.Records[i]; {
+			case isCall(&r.Op):
 				write.expand(&r.Op, func(op *store.Op) { do(op, store.Hash(op.Tenant, op.Name)) })
-			} else if r.Op.Name != "" {
+			case r.Op.Kind == store.KindQuota:
+				expandQuota(&r.Op, do)
+			case r.Op.Name != "":
 				do(&r.Op, r.Hash)
 			}
 		}

@@ -103,3 +103,21 @@ func (p *quotaProbe) Get(name string) (value string, exists bool) {
 	s := p.cache.names.state(e)
 	return s.packed, s.kind != store.KindNone && !p.cache.meta.isExpired(s.expireAt)
 }
+
+// expandQuota calls do with a read of each name that a quota request would use in an empty tenant.
+func expandQuota(op *store.Op, do func(read *store.Op, hash uint64)) {
+	read := store.Op{Kind: store.KindGetPacked, Tenant: op.Tenant}
+	visit := func(name string) {
+		read.Name = name
+		do(&read, store.Hash(op.Tenant, name))
+	}
+	quotarules.Probe(emptyReader(visit), 0 /* logTimeMs */, op)
+}
+
+// emptyReader is a quotarules.Reader without values. It is called with each name that is read.
+type emptyReader func(name string)
+
+func (visit emptyReader) Get(name string) (value string, exists bool) {
+	visit(name)
+	return "", false
+}
