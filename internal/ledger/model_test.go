@@ -64,6 +64,7 @@ func newHarnessOn(t testing.TB, rng *rand.Rand, memory *memStorage) *modelHarnes
 	}
 	h.generator = &storetest.Generator{
 		Rand: rng, Now: h.logTime, LastOpNumber: h.model.LastOpNumber, RetentionMs: testRetentionMs, MaxNames: true,
+		Quotas: memory == nil, // they can make Apply read, which a memStorage forbids
 	}
 	h.model.Evaluator = storetest.Evaluator{}
 	h.opts = Options{CacheBytes: 6 << 10, CheckpointBytes: 1 << 20}
@@ -256,11 +257,12 @@ func (h *modelHarness) compare(l *Ledger) {
 		if h.rng.IntN(2) == 0 {
 			req.Prefix = []string{"n", "n1", "s", "x", "é", naming.HiddenPrefix + "n"}[h.rng.IntN(6)]
 		}
-		req.Kind = store.NameKind(h.rng.IntN(int(store.KindSums) + 1))
+		req.Kind = store.NameKind(h.rng.IntN(int(store.KindPacked) + 1))
 		h.compareList(l, req)
 		req.Target = store.ListHiddenNames
 		h.compareList(l, req)
 		h.compareSums(l, tenant)
+		h.compareList(l, store.ListRequest{Target: store.ListHiddenNames, Tenant: tenant, Kind: store.KindPacked, Limit: 20})
 		for _, name := range storetest.Names {
 			h.compareList(l, store.ListRequest{Target: store.ListItems, Tenant: tenant, Name: name, Limit: 2})
 			h.compareList(l, store.ListRequest{Target: store.ListItems, Tenant: tenant, Name: name, Kind: store.KindHash, Limit: 2})

@@ -67,7 +67,7 @@ func newMoveHarness(t *testing.T, seed uint64) *moveHarness {
 	}
 	h.testStore = newTestStore(t, h.randomLayout())
 	h.generator = &storetest.Generator{
-		Rand: h.rng, RetentionMs: retentionMs, Now: func() int64 { return h.now },
+		Rand: h.rng, RetentionMs: retentionMs, Now: func() int64 { return h.now }, Quotas: true,
 		LastOpNumber: func() uint64 { return 0 }, // each shard has its own revisions
 	}
 	h.model.Begin(h.timestamp(), "n", [16]byte{})
@@ -181,7 +181,7 @@ func (h *moveHarness) compareState() {
 		}
 		hidden := h.compareList(store.ListRequest{Target: store.ListHiddenNames, Tenant: tenant})
 		for _, e := range slices.Concat(names, hidden) {
-			if e.Kind != store.KindCounter {
+			if e.Kind.HasMembers() {
 				h.compareList(store.ListRequest{Target: store.ListItems, Tenant: tenant, Name: e.Name, Kind: e.Kind})
 			}
 		}

@@ -27,6 +27,8 @@ type Generator struct {
 	MaxNames bool
 	// Calls enables KindCall operations for Evaluator.
 	Calls bool
+	// Quotas enables KindQuota operations, and other operations on their packed values.
+	Quotas bool
 
 	ids   []store.RequestID // recently used
 	calls []store.Op        // recently generated
@@ -56,12 +58,18 @@ func (g *Generator) Op() store.Op {
 	if g.Calls && rng.IntN(25) == 0 {
 		return g.callOp()
 	}
+	if g.Quotas && rng.IntN(8) == 0 {
+		return g.quotaOp()
+	}
 	op := store.Op{Tenant: pick(rng, Tenants), Name: pick(rng, Names)}
 	if rng.IntN(3) == 0 {
 		op.Name = fmt.Sprint(pick(rng, []string{"n", "n", "n", naming.HiddenPrefix + "n"}), rng.IntN(60))
 	}
 	if rng.IntN(100) == 0 {
 		op.Name = sumsName
+	}
+	if g.Quotas && rng.IntN(40) == 0 {
+		op.Name = g.packedName()
 	}
 	switch n := rng.IntN(155); {
 	case n >= 140:
@@ -355,7 +363,7 @@ func (g *Generator) duplicate(op store.Op) store.Op {
 func (h *harness) generator(seed uint64) *Generator {
 	return &Generator{
 		Rand: rand.New(rand.NewPCG(seed, 11)), Now: h.clock.ms.Load, LastOpNumber: h.model.LastOpNumber, RetentionMs: retention.Milliseconds(),
-		MaxNames: true, Calls: true,
+		MaxNames: true, Calls: true, Quotas: true,
 	}
 }
 

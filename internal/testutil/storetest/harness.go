@@ -204,8 +204,8 @@ func (h *harness) checkState(tenants ...string) {
 		}
 		hidden := h.checkList(store.ListRequest{Target: store.ListHiddenNames, Tenant: tenant, Limit: 3})
 		for _, e := range append(hidden, h.checkList(store.ListRequest{Tenant: tenant, Limit: 7})...) {
-			h.checkRead(store.Op{Kind: store.KindStat, Tenant: tenant, Name: e.Name})
-			if e.Kind != store.KindCounter {
+			h.checkRead(inTenant(tenant, op(store.KindStat, e.Name)), inTenant(tenant, op(store.KindGetPacked, e.Name)))
+			if e.Kind.HasMembers() {
 				h.checkList(store.ListRequest{Target: store.ListItems, Tenant: tenant, Name: e.Name, Kind: e.Kind, Limit: 2})
 			}
 		}

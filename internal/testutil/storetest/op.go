@@ -4,6 +4,7 @@ import (
 	"cmp"
 
 	"github.com/quipudb/quipu/clients/go/quipu"
+	"github.com/quipudb/quipu/internal/quotarules"
 	"github.com/quipudb/quipu/internal/store"
 )
 
@@ -97,6 +98,8 @@ func sampleOp(k store.Kind, name string, opts ...option) store.Op {
 		o.Member, o.Value = "i", quipu.Int(3)
 	case store.KindInsertFields, store.KindRequireAbsent, store.KindAddCells:
 		return listOp(k, name, []entry{{"j", 1, 3}, {"i", 2, 4}}, opts...)
+	case store.KindQuota:
+		return quotaOp(QuotaRequest(quotarules.Consume, 3, forever, name), opts...)
 	case store.KindRename:
 		o.Options = cmp.Or(o.Options, new(store.Options))
 		o.Options.NewName = "renamed"

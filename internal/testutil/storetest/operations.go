@@ -161,9 +161,9 @@ func testRevisions(h *harness) {
 	}
 }
 
-// kinds returns all operation kinds except calls, which have their own cases.
+// kinds returns the kinds that a batch can have, except calls, which have their own cases.
 func kinds() []store.Kind {
-	all := []store.Kind{store.KindSweep, store.KindInsertFields, store.KindRequireAbsent, store.KindAddCells}
+	all := []store.Kind{store.KindSweep, store.KindInsertFields, store.KindRequireAbsent, store.KindAddCells, store.KindQuota}
 	for k := store.Kind(1); k.Valid(); k++ {
 		all = append(all, k)
 	}

@@ -1,0 +1,111 @@
+package ledger
+
+import (
+	"math/rand/v2"
+	"testing"
+	"time"
+
+	"github.com/quipudb/quipu/clients/go/quipu"
+	"github.com/quipudb/quipu/internal/ledger/pebblekv"
+	"github.com/quipudb/quipu/internal/quotarules"
+	"github.com/quipudb/quipu/internal/store"
+	"github.com/quipudb/quipu/internal/testutil/storetest"
+)
+
+// quotaOp returns a request for 1 of each of two quotas, whose periods last a minute.
+func quotaOp(action quotarules.Action, reservation string, nowMs int64) store.Op {
+	req := storetest.QuotaRequest(action, 1, storetest.PeriodAt(nowMs, time.Minute), "a", "b")
+	req.ReservationID, req.NowMs = reservation, nowMs
+	return req.Op(quipu.DefaultTenant, storetest.QuotaRoom)
+}
+
+// TestQuotasDoNotDependOnCache applies one log to a ledger that evicts all it can, and to one that
+// keeps everything in memory. The checksum includes their replies.
+func TestQuotasDoNotDependOnCache(t *testing.T) {
+	h := newMemoryHarness(t, rand.New(rand.NewPCG(1, 2)))
+	h.generator.Quotas = true
+	h.memory.ledger = nil // Apply may read
+	h.ledger.SetCacheBytes(0)
+	warm := must(New(t.Context(), newMemStorage(t), Options{}))
+	for step := range 500 {
+		h.advanceClock()
+		a, b := h.randomBatch()
+		if step%2 == 0 {
+			h.applyBatch(step, a, b)
+		} else {
+			h.withLoaded(a, func() { h.applyBatch(step, a, b) })
+		}
+		h.checkpoint()
+		replay(t, warm, h.log)
+		if got, want := h.ledger.meta.checksum, warm.meta.checksum; got != want {
+			t.Fatalf("step %d: got the checksum %x, want %x", step, got, want)
+		}
+	}
+	if names := h.ledger.cache.names; names.bytes != 0 || len(names.packed.free) != int(names.packed.next) {
+		t.Errorf("the empty cache has %d bytes, and has freed %d of %d values", names.bytes, len(names.packed.free), names.packed.next)
+	}
+	h.compare(h.ledger)
+	h.compare(warm)
+}
+
+// TestChecksumCoversQuotas changes parts of a request that affect only its writes, or only its reply.
+func TestChecksumCoversQuotas(t *testing.T) {
+	seen := make(map[uint64]string)
+	for name, change := range map[string]func(*quotarules.Quota){
+		"nothing":      func(*quotarules.Quota) {},
+		"name":         func(q *quotarules.Quota) { q.Key = "b" },
+		"value":        func(q *quotarules.Quota) { q.StartDate++ },
+		"denial":       func(q *quotarules.Quota) { q.Limit = quipu.Int(1) },
+		"other denial": func(q *quotarules.Quota) { q.Limit = quipu.Int(2) },
+	} {
+		l := newMemLedger(t, Options{})
+		req := storetest.QuotaRequest(quotarules.Consume, 3, storetest.PeriodAt(l.now, time.Minute), "a")
+		change(&req.Quotas[0])
+		l.commit(req.Op(quipu.DefaultTenant, storetest.QuotaRoom))
+		_, sum := l.Checksum()
+		if other, ok := seen[sum]; ok {
+			t.Errorf("%q and %q have the same checksum", name, other)
+		}
+		seen[sum] = name
+	}
+}
+
+// TestColdQuotasAreLoaded checks that Apply need not read, even if log time has stood still since an
+// earlier period, or since before a reservation expired.
+func TestColdQuotasAreLoaded(t *testing.T) {
+	// The longest chain is a tenant, a reservation, its period, the first holds, and its own holds.
+	const maxFetches = 5
+	for _, idle := range []time.Duration{0, time.Minute, 10 * time.Minute} {
+		for action, reservation := range map[quotarules.Action]string{
+			quotarules.Consume: "", quotarules.Reserve: "new", quotarules.Settle: "open",
+		} {
+			l := newMemLedger(t, Options{})
+			l.commit(op(store.KindSet, "stays uncached", 1), quotaOp(quotarules.Reserve, "open", l.now))
+			l.reopen()
+			l.storage.ledger = nil // count the reads of Apply instead
+			l.now += idle.Milliseconds()
+			before := l.storage.fetches
+			res := l.commit(quotaOp(action, reservation, l.now))
+			if n := l.storage.fetches - before; res.Code != quipu.CodeOK || l.cache.misses > 0 || n > maxFetches {
+				t.Errorf("action %d after %v: got %v with %d fetches, %d of them by Apply", action, idle, res.Code, n, l.cache.misses)
+			}
+		}
+	}
+}
+
+func TestPreloadCachesQuotas(t *testing.T) {
+	l := newTestLedger(t, pebblekv.Options{})
+	consume := quotaOp(quotarules.Consume, "", l.now)
+	l.exec(op(store.KindSet, "stays uncached", 1), consume)
+	l.checkpointAndReopen()
+	zone, _ := zoneRead(quipu.DefaultTenant) // Preload leaves it to Apply, because a tenant has only one
+	l.load(zone)
+
+	ops := []store.Op{consume, quotaOp(quotarules.Reserve, "r", l.now), quotaOp(quotarules.Settle, "r", l.now)}
+	if err := l.Preload([][]byte{AppendEntry(nil, &Entry{Type: EntryBatch, Batch: batchOf(ops...)})}); err != nil {
+		t.Fatal(err)
+	}
+	if res := l.exec(ops...); res.Code != quipu.CodeOK || l.cache.misses > 0 {
+		t.Errorf("got %v after %d reads, want success without a read", res.Code, l.cache.misses)
+	}
+}

@@ -1,0 +1,215 @@
+package storetest
+
+import (
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/quipudb/quipu/clients/go/quipu"
+	"github.com/quipudb/quipu/internal/limit"
+	"github.com/quipudb/quipu/internal/quotarules"
+	"github.com/quipudb/quipu/internal/store"
+)
+
+// QuotaRoom is enough room for a quota request with a few quotas and reservations.
+const QuotaRoom = 2 << 10
+
+var forever = quotarules.Bounds{End: quotarules.Forever, NextEnd: quotarules.Forever}
+
+// PeriodAt returns the period that contains nowMs, in a calendar whose periods all have the given length.
+func PeriodAt(nowMs int64, length time.Duration) quotarules.Bounds {
+	seconds := int64(length / time.Second)
+	start := nowMs / 1000 / seconds * seconds
+	return quotarules.Bounds{Start: start, End: start + seconds, NextEnd: start + 2*seconds}
+}
+
+// QuotaRequest returns a request for the same amount of each quota. The limits are 10, and the
+// reservation is "r" with a TTL of two minutes.
+func QuotaRequest(action quotarules.Action, amount int64, period quotarules.Bounds, keys ...string) *quotarules.Request {
+	req := &quotarules.Request{Action: action, ReservationID: "r", TTLMs: 120_000, Zone: "UTC", IsDefaultZone: true}
+	for _, key := range keys {
+		q := quotarules.Quota{Key: key, Amount: quipu.Int(amount), Limit: quipu.Int(10), Bounds: period}
+		req.Quotas = append(req.Quotas, q)
+	}
+	return req
+}
+
+func quotaOp(req *quotarules.Request, opts ...option) store.Op {
+	o := req.Op(quipu.DefaultTenant, QuotaRoom)
+	for _, f := range opts {
+		f(o.Options)
+	}
+	return o
+}
+
+// sharedKey is the only quota whose name other operations use, because they often damage it.
+const sharedKey = "shared"
+
+// packedName returns a name that often holds a packed value.
+func (g *Generator) packedName() string {
+	return pick(g.Rand, []string{quotarules.LatestPrefix + sharedKey, quotarules.OpenPrefix + g.reservationID()})
+}
+
+// reservationID returns one of a few IDs. They change over time, because each stays taken for a day.
+func (g *Generator) reservationID() string { return fmt.Sprint(g.Now()/4000 - g.Rand.Int64N(3)) }
+
+func (g *Generator) quotaAmount() quipu.Decimal {
+	return quipu.NewDecimal(g.Rand.Int64N(4), g.fraction())
+}
+
+// quotas returns one or two quotas with their periods at nowMs.
+func (g *Generator) quotas(nowMs int64) []quotarules.Quota {
+	all := []quotarules.Quota{
+		{Key: "brief", Bounds: PeriodAt(nowMs, 3*time.Second)},
+		{Key: strings.Repeat("k", limit.QuotaNameBytes), Bounds: PeriodAt(nowMs, time.Minute)},
+		{Key: "total", Bounds: forever},
+		{Key: sharedKey, Bounds: PeriodAt(nowMs, time.Hour)},
+	}
+	first := g.Rand.IntN(len(all))
+	quotas := all[first:min(first+1+g.Rand.IntN(2), len(all))]
+	for i := range quotas {
+		q := &quotas[i]
+		q.Amount = g.quotaAmount()
+		q.Limit = quipu.Int(pick(g.Rand, []int64{5, 1000, 1000}))
+		q.StartDate = pick(g.Rand, []int64{0, 0, 0, 1})
+	}
+	return quotas
+}
+
+// quotaOp returns a quota request. Some have a wrong zone, period or size, or are malformed.
+func (g *Generator) quotaOp() store.Op {
+	rng := g.Rand
+	rarely := func() bool { return rng.IntN(16) == 0 }
+	req := quotarules.Request{
+		Action: pick(rng, []quotarules.Action{
+			quotarules.Consume, quotarules.Consume, quotarules.Reserve, quotarules.Reserve,
+			quotarules.Settle, quotarules.Settle, quotarules.SetUsage, quotarules.Delete,
+		}),
+		ReservationID: g.reservationID(), TTLMs: pick(rng, []int64{1, 3000, 90_000, 600_000}),
+		Zone: "UTC", IsDefaultZone: true, NowMs: g.Now(), FollowsPrevious: rng.IntN(2) == 0,
+	}
+	if rarely() {
+		req.Zone, req.IsDefaultZone = "Asia/Tokyo", false
+	}
+	if rarely() {
+		req.NowMs += rng.Int64N(120_000) - 60_000
+	}
+	if rarely() {
+		req.IfUsed = new(g.quotaAmount())
+	}
+	if req.Action == quotarules.Settle && !rarely() {
+		req.DefaultAmount = new(g.quotaAmount())
+	} else {
+		req.Quotas = g.quotas(req.NowMs)
+	}
+	tenant := pick(rng, Tenants[:1+rng.IntN(len(Tenants))]) // skewed, so that requests meet often
+	o := req.Op(tenant, pick(rng, []int{0, QuotaRoom, QuotaRoom}))
+	if rng.IntN(3) == 0 {
+		o.Options.ID, o.Options.Fingerprint = g.id(), rng.Uint64N(2)
+	}
+	if rarely() {
+		o.Options.Payload = o.Options.Payload[:rng.IntN(len(o.Options.Payload))]
+	}
+	return o
+}
+
+// expectQuota checks the verdict of a quota request, and the amounts in its first period, if it has one.
+func (h *harness) expectQuota(res store.Result, want quotarules.Verdict, used, reserved int64) {
+	h.Helper()
+	reply, ok := quotarules.DecodeReply(res.Reply)
+	var got quotarules.Status
+	if len(reply.Periods) > 0 {
+		got = reply.Periods[0]
+	}
+	if !ok || reply.Verdict != want || got.Used != quipu.Int(used) || got.Reserved != quipu.Int(reserved) {
+		h.Errorf("got %v with %+v, want the verdict %d with %d used and %d reserved", res.Code, reply, want, used, reserved)
+	}
+}
+
+// testQuotas checks all actions against hand-written results, across a restart and a period change.
+func testQuotas(h *harness) {
+	const applied = quotarules.Applied
+	request := func(action quotarules.Action, amount int64, opts ...option) store.Op {
+		return quotaOp(QuotaRequest(action, amount, PeriodAt(h.clock.ms.Load(), 10*time.Second), "q"), opts...)
+	}
+	h.expectQuota(h.doOne(request(quotarules.Consume, 3, withKey("first"))), applied, 3, 0)
+	h.expectQuota(h.doOne(request(quotarules.Reserve, 5)), applied, 3, 5)
+	h.subject.Restart()
+	h.expectQuota(h.doOne(request(quotarules.Consume, 3, withKey("denied"))), quotarules.Exceeded, 3, 5)
+
+	h.advanceAndSweep(10 * time.Second)
+	h.submitAndCompare(addGroup(newBatch(), store.Group{AllOrNothing: true}, // rolled back
+		request(quotarules.Consume, 1), request(quotarules.Settle, 1), request(quotarules.Consume, 10)))
+	h.expectQuota(h.doOne(request(quotarules.Consume, 4, withKey("denied"))), applied, 4, 0)
+	h.expectQuota(h.doOne(request(quotarules.Consume, 3, withKey("first"))), applied, 3, 0) // a replay
+	h.expectQuota(h.doOne(request(quotarules.Delete, 0)), quotarules.ReservationOpen, 0, 0)
+	h.checkState(quipu.DefaultTenant)
+
+	h.expectQuota(h.doOne(request(quotarules.Settle, 6)), applied, 9, 0) // in the first period
+	h.expectQuota(h.doOne(request(quotarules.Settle, 6)), quotarules.Unchanged, 9, 0)
+	h.expectQuota(h.doOne(request(quotarules.SetUsage, 7)), applied, 7, 0)
+	h.expectQuota(h.doOne(request(quotarules.Delete, 0)), applied, 0, 0)
+	h.expectQuota(h.doOne(request(quotarules.Consume, 1)), applied, 1, 0)
+
+	h.advanceAndSweep(20 * time.Second)
+	packed := store.ListRequest{Target: store.ListHiddenNames, Tenant: quipu.DefaultTenant, Kind: store.KindPacked, Limit: 10}
+	if left := h.checkList(packed); len(left) != 1 {
+		h.Errorf("got %+v, want only the reservation to outlast the next period", left)
+	}
+}
+
+// testQuotaDeferrals checks that a wrong guess writes nothing, leaves its ID unused, and defers only
+// the requests that follow it in its batch.
+func testQuotaDeferrals(h *harness) {
+	for i, verdict := range []quotarules.Verdict{quotarules.WrongZone, quotarules.WrongPeriod, quotarules.NeedsRoom} {
+		key := fmt.Sprint("q", i)
+		req := QuotaRequest(quotarules.Reserve, 1, forever, key, "a", "b", "c", "d", "e")
+		if verdict == quotarules.WrongZone {
+			req.IsDefaultZone = false
+		}
+		if verdict == quotarules.WrongPeriod {
+			req.Quotas[1].Bounds = PeriodAt(epoch-1, time.Second)
+		}
+		wrong := req.Op(quipu.DefaultTenant, 0 /* room */)
+		wrong.Options.ID.Key = key
+
+		req = QuotaRequest(quotarules.Consume, 1, forever, key)
+		independent := quotaOp(req)
+		req.FollowsPrevious = true
+		got := h.doAndCompare(wrong, quotaOp(req), independent, quotaOp(req), inTenant("other", wrong))
+		h.expectQuota(got[0].Result, verdict, 0, 0)
+		h.expectQuota(got[1].Result, quotarules.OutOfTurn, 0, 0)
+		h.expectQuota(got[3].Result, quotarules.Applied, 2, 0)
+		h.expectQuota(h.doOne(quotaOp(req, withKey(key))), quotarules.Applied, 3, 0)
+	}
+	h.checkState(quipu.DefaultTenant, "other")
+}
+
+// testPackedValues checks that other operations can delete a packed value, but cannot change it.
+func testPackedValues(h *harness) {
+	const ok, wrongKind, name = quipu.CodeOK, quipu.CodeWrongKind, quotarules.LatestPrefix + "q"
+	consume := sampleOp(store.KindQuota, "q")
+	h.doOne(consume)
+	steps := []step{
+		{op(store.KindStat, name), ok, 0, 0, none},
+		{op(store.KindSweep, name), ok, 0, 0, none},
+		{set(name, 1, replace()), wrongKind, 0, 0, none},
+		{expireOp(name, withTTL(1)), wrongKind, 0, 0, none},
+		{rename(name, "c"), wrongKind, 0, 0, none},
+		{set("c", 7), ok, 7, 0, changed},
+		{rename("c", name), wrongKind, 7, 7, none},
+	}
+	for _, k := range kinds() {
+		if k.NameKind() != store.KindNone {
+			steps = append(steps, step{sampleOp(k, name), wrongKind, 0, 0, none})
+		}
+	}
+	h.checkSteps(quipu.DefaultTenant, steps)
+	h.expectQuota(h.doOne(consume), quotarules.Applied, 6, 0)
+
+	h.doAndCompare(deleteOp(name), set(name, 1))
+	h.expectQuota(h.doOne(consume), quotarules.Damaged, 0, 0)
+	h.doOne(deleteOp(name))
+	h.expectQuota(h.doOne(consume), quotarules.Applied, 3, 0)
+	h.checkState(quipu.DefaultTenant)
+}
