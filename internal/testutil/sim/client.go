@@ -32,6 +32,7 @@ type clients struct {
 	acks               []ackedWrite
 	eventSum           quipu.Decimal // of all events that were sent
 	subjectSums        subjectSums
+	quotas             quotaHistory
 }
 
 func (c *clients) counts() (applied, notApplied, unknown int) {
@@ -103,6 +104,8 @@ func (s *Sim) runClient(client int, thinkTime time.Duration) {
 		s.addToHotCounters(client, next)
 	case n >= 90:
 		s.exerciseCalls(client, next)
+	case n >= 83:
+		s.exerciseQuota(client, next)
 	default:
 		s.randomOp(client, next)
 	}
@@ -431,6 +434,8 @@ func (r *request) handleResults(results []store.Result) {
 	case code == quipu.CodeUnknown:
 		r.maybeApplied = r.maybeApplied || !r.readOnly
 		retry = r.hasIDs || r.readOnly
+	case code == store.CodeDeferred && r.ops[0].Kind == store.KindQuota:
+		// The caller must correct the request.
 	case code.Retryable():
 		retry = true
 	case code == quipu.CodeIDExpired:
