@@ -351,6 +351,9 @@ func TestQuotasSurviveRestore(t *testing.T) {
 	source.stop()
 	source.env = nil
 	source.start()
+	if got := consumeOne(t, source, "later", q)[0]; got.Used != quipu.Int(1) || got.Reserved.Sign() != 0 {
+		t.Errorf("in a later period: got %+v, want 1 used and nothing reserved", got)
+	}
 	checkRetries(source)
 
 	backup, restored := filepath.Join(t.TempDir(), "backup.tar"), newServer(t)
@@ -362,6 +365,6 @@ func TestQuotasSurviveRestore(t *testing.T) {
 	checkCopy(restored)
 
 	onOneTableStore(t, func(t *testing.T, db database) {
-		checkCopy(db.startRestored(t, backup, 1))
+		checkCopy(db.startRestored(t, backup, 3))
 	})
 }
