@@ -203,7 +203,7 @@ func testDashboardQuotas(t *testing.T) {
 	}
 	s.mustPost("/v1/tenants/default/consume", amount(1_619_999))
 	reservation := amount(500)
-	reservation["timeoutMs"] = time.Hour.Milliseconds()
+	reservation["ttlMs"] = time.Hour.Milliseconds()
 	s.mustSend(http.MethodPut, "/v1/tenants/default/reservations/r", reservation)
 	b.wait(`[rows('#quotas')[1]?.slice(0, 6), text('#quotas .warning')]`,
 		toJSON([]any{[]string{"tokens/<b>ann</b>", "year", "1,619,999", "2,000,000", "80%", "500"}, "80%"}))

@@ -46,10 +46,11 @@ type driverCall struct {
 	Item   string       `json:"item"`
 	Limit  string       `json:"limit"` // of the quota Name, whose step is "total"
 	ID     string       `json:"id"`    // if empty, the library generates one
+	TTLMs  int64        `json:"ttlMs"` // of a reservation; 0 for the default
 	Parts  []driverPart `json:"parts"`
 }
 
-// driverPart is an add in a batch, or an event.
+// driverPart is an add in a batch, an event, or a further quota of a consume with its own amount.
 type driverPart struct {
 	Name    string `json:"name"`
 	Amount  string `json:"amount"`
@@ -237,6 +238,10 @@ func callGoLibrary(ctx context.Context, c *quipuclient.Client, call driverCall) 
 	events := mapSlice(call.Parts, func(p driverPart) quipu.Event {
 		return quipu.Event{Name: p.Name, Value: new(parse(p.Amount)), Subject: p.Subject, ID: p.ID}
 	})
+	quotas := []quipu.Quota{quota}
+	for _, p := range call.Parts {
+		quotas = append(quotas, quipu.Quota{Name: p.Name, Step: "total", Limit: quota.Limit, Amount: new(parse(p.Amount))})
+	}
 	if parseErr != nil {
 		return nil, parseErr
 	}
@@ -272,10 +277,10 @@ func callGoLibrary(ctx context.Context, c *quipuclient.Client, call driverCall) 
 		report, err := c.Usage(ctx, quipuclient.UsageQuery{Name: call.Name, Step: "total", By: []string{"subject"}})
 		return mapSlice(report.Rows, func(row quipu.UsageRow) string { return row.Subject }), err
 	case "consume":
-		consumption, err := c.Consume(ctx, call.ID, amount, quota)
+		consumption, err := c.Consume(ctx, call.ID, amount, quotas...)
 		return mapSlice(consumption.Quotas, func(q quipu.QuotaStatus) string { return q.Used.String() }), err
 	case "reserve":
-		reservation, err := c.Reserve(ctx, call.ID, amount, 0, quota)
+		reservation, err := c.Reserve(ctx, call.ID, amount, time.Duration(call.TTLMs)*time.Millisecond, quota)
 		return one(reservation.ID, err)
 	case "settle":
 		reservation, err := c.Settle(ctx, call.ID, amount)

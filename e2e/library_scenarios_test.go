@@ -61,6 +61,8 @@ func TestLibraryScenarios(t *testing.T) {
 	s.run(t, "odd names", func(c caller) { c.sideBySide([]string{"add", "addItem", "events", "consume"}, s.oddNames) })
 	s.run(t, "numbers", s.numbers)
 	s.run(t, "denials", s.denials)
+	s.run(t, "free calls", s.freeCalls)
+	s.run(t, "reservation TTL", s.reservationTTL)
 	s.run(t, "rejections", s.rejections)
 	s.run(t, "bad call", s.badCall)
 	s.run(t, "listings", s.listings)
@@ -281,6 +283,35 @@ func (s *libraryScenarios) denials(c caller) {
 		proxy.finish()
 		c.expectCount(method, "plan", admitted)
 	})
+}
+
+// freeCalls checks that an exhausted quota admits the amount 0, which no library may take for an
+// omitted amount.
+func (s *libraryScenarios) freeCalls(c caller) {
+	withPrice := func(price string) driverCall {
+		budget := driverPart{Name: "usd", Amount: price}
+		return driverCall{Method: "consume", Name: "calls", Amount: "1", Limit: "5", Parts: []driverPart{budget}}
+	}
+	c.expectValues(withPrice("5"), "1", "5")
+	c.expectValues(withPrice("0"), "2", "5")
+
+	c.apply(driverCall{Method: "reserve", Name: "usd", Amount: "0", Limit: "5", ID: "job"})
+	c.apply(driverCall{Method: "settle", Amount: "3", ID: "job"})
+	c.expectValues(driverCall{Method: "consume", Name: "usd", Amount: "0", Limit: "5"}, "8")
+}
+
+// reservationTTL checks that a retry keeps its TTL, and that an attempt to extend a reservation fails.
+func (s *libraryScenarios) reservationTTL(direct caller) {
+	reserve := driverCall{Method: "reserve", Name: "credits", Amount: "90", Limit: "100", ID: "job", TTLMs: 1_800_000}
+	c, proxy := direct.behindProxy()
+	proxy.inject(lostResponse)
+	c.apply(reserve)
+	proxy.finish()
+	s.withNextLibrary(direct).apply(reserve)
+
+	reserve.TTLMs *= 2
+	direct.expect(reserve, "not applied: id-reused")
+	direct.expectCount("reserve", "credits", 90)
 }
 
 // rejections checks that a call fails if one of its parts is rejected, and reports the outcome of each.

@@ -143,7 +143,7 @@ func (w *quotaWorker) admit() *quotaAdmission {
 	case w.batched:
 		r, err = w.client.Reserve(ctx, id, unused, time.Millisecond, a.limits...)
 	default:
-		err = sendAlone(w.t, w.client, http.MethodPut, "reservations/"+id, "", map[string]any{"quotas": a.limits, "timeoutMs": 1}, &r)
+		err = sendAlone(w.t, w.client, http.MethodPut, "reservations/"+id, "", map[string]any{"quotas": a.limits, "ttlMs": 1}, &r)
 	}
 	if consumes {
 		a.quotas, a.used, a.settleSent, a.settled = consumed.Quotas, a.amount, a.sent, time.Now()

@@ -23,12 +23,19 @@ type addCmd struct {
 func (c *addCmd) Run(ctx context.Context, cl *client.Client) error {
 	op := client.Op{Kind: client.KindAdd, Name: c.Name, Value: c.Delta, Lower: c.Lower, Upper: c.Upper}
 	if c.TTL != nil {
-		if *c.TTL < time.Millisecond {
-			return usageErrorf("--ttl is %v, must be at least 1ms", *c.TTL)
+		if err := checkTTL(*c.TTL); err != nil {
+			return err
 		}
 		op.TTLMs = c.TTL.Milliseconds()
 	}
 	return c.write(ctx, cl, op)
+}
+
+func checkTTL(ttl time.Duration) error {
+	if ttl < time.Millisecond {
+		return usageErrorf("--ttl is %v, must be at least 1ms", ttl)
+	}
+	return nil
 }
 
 type getCmd struct {

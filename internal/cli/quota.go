@@ -90,11 +90,14 @@ type quotaReserveCmd struct {
 	quotaFlags
 	Amount quipu.Decimal `arg:"" optional:"" default:"1" help:"Amount to hold."`
 	ID     string        `required:"" help:"Reservation ID; a retry with the same ID reserves only once." placeholder:"ID"`
-	Hold   time.Duration `default:"10m" help:"Time after which the amount is freed, unless it is settled."`
+	TTL    time.Duration `default:"10m" help:"Time after which the amount is freed, unless it is settled."`
 }
 
 func (c *quotaReserveCmd) Run(ctx context.Context, cl *client.Client) error {
-	r, err := cl.Reserve(ctx, c.ID, c.Amount, c.Hold, c.quota())
+	if err := checkTTL(c.TTL); err != nil {
+		return err
+	}
+	r, err := cl.Reserve(ctx, c.ID, c.Amount, c.TTL, c.quota())
 	if err != nil {
 		return c.explainDenial(err)
 	}

@@ -123,9 +123,9 @@ const (
 	QuotaBatchRequests = 100
 	// ReservationTTL is how long a reservation holds its amount by default.
 	ReservationTTL = 10 * time.Minute
-	// MaxReservationTTL is the longest timeout of a reservation. It bounds the work to sum a quota's reservations.
+	// MaxReservationTTL is the longest TTL of a reservation. It bounds the work to sum a quota's reservations.
 	MaxReservationTTL = time.Hour
-	// SettleTime is how long a reservation can be settled, and is remembered, after its timeout.
+	// SettleTime is how long a reservation can be settled, and is remembered, after it expires.
 	SettleTime = 24 * time.Hour
 	// MaxDowntime is how long a whole cluster may be down before its restart needs confirmation.
 	MaxDowntime = 30 * 24 * time.Hour

@@ -7,7 +7,6 @@ import (
 	"iter"
 	"net/http"
 	"net/url"
-	"slices"
 	"time"
 
 	"github.com/quipudb/quipu/clients/go/quipu"
@@ -36,19 +35,16 @@ type quotaRequest struct {
 }
 
 type admission struct {
-	Quotas    []quipu.Quota  `json:"quotas,omitzero"`
-	Amount    *quipu.Decimal `json:"amount,omitzero"`
-	TimeoutMs *int64         `json:"timeoutMs,omitzero"`
+	Quotas []quipu.Quota `json:"quotas,omitzero"`
+	Amount quipu.Decimal `json:"amount"`
+	TTLMs  *int64        `json:"ttlMs,omitzero"`
 }
 
-func newAdmission(amount quipu.Decimal, timeout time.Duration, quotas []quipu.Quota) *admission {
-	a := &admission{Quotas: quotas}
-	if slices.ContainsFunc(quotas, func(q quipu.Quota) bool { return q.Amount == nil }) {
-		a.Amount = &amount
-	}
-	if timeout != 0 {
-		ms := timeout.Milliseconds()
-		a.TimeoutMs = &ms
+func newAdmission(amount quipu.Decimal, ttl time.Duration, quotas []quipu.Quota) *admission {
+	a := &admission{Quotas: quotas, Amount: amount}
+	if ttl != 0 {
+		ms := ttl.Milliseconds()
+		a.TTLMs = &ms
 	}
 	return a
 }
@@ -114,8 +110,8 @@ func (c *Client) writeQuotas(ctx context.Context, r quotaRequest) (quotaResult, 
 	return result, err
 }
 
-// Consume uses a positive amount of each quota. If it exceeds the remainder of any, Consume changes nothing, and returns
-// a [*QuotaError].
+// Consume uses an amount of each quota. If it exceeds the remainder of any, Consume changes nothing, and returns
+// a [*QuotaError]. The amount 0 is always admitted.
 //
 // Calls with the same id count once, even in different periods. If id is empty, the client generates one.
 func (c *Client) Consume(ctx context.Context, id string, amount quipu.Decimal, quotas ...quipu.Quota) (quipu.Consumption, error) {
@@ -123,16 +119,17 @@ func (c *Client) Consume(ctx context.Context, id string, amount quipu.Decimal, q
 	return r.Consumption, err
 }
 
-// Reserve holds a positive amount of each quota, until [Client.Settle] or the timeout. A zero timeout selects the server's
+// Reserve holds an amount of each quota, until [Client.Settle] or for ttl. A zero ttl selects the server's
 // default. Reserve is denied like [Client.Consume]. The id must be unique in the tenant. If it is empty, the client
 // generates one.
 //
 // A retry with the same id succeeds only while the reservation is open. Later, Reserve returns the reservation together
-// with an error that matches [quipu.ErrReservationClosed].
+// with an error that matches [quipu.ErrReservationClosed]. A reservation cannot be changed or extended:
+// with other amounts, other quotas or another ttl, the error matches [quipu.ErrIDReused].
 func (c *Client) Reserve(
-	ctx context.Context, id string, amount quipu.Decimal, timeout time.Duration, quotas ...quipu.Quota,
+	ctx context.Context, id string, amount quipu.Decimal, ttl time.Duration, quotas ...quipu.Quota,
 ) (quipu.Reservation, error) {
-	r, err := c.writeQuotas(ctx, quotaRequest{ID: c.idOrNew(id), Reserve: newAdmission(amount, timeout, quotas)})
+	r, err := c.writeQuotas(ctx, quotaRequest{ID: c.idOrNew(id), Reserve: newAdmission(amount, ttl, quotas)})
 	return r.Reservation, err
 }
 

@@ -174,7 +174,7 @@ export class Client {
     options: ReserveOptions = {},
   ): Promise<wire.Reservation> {
     const { id = newId(), ttlMs, ...call } = options;
-    const reserve = { quotas: [...quotas], amount, timeoutMs: ttlMs };
+    const reserve = { quotas: [...quotas], amount, ttlMs };
     return (await this.#sendQuota({ id, reserve }, call)) as wire.Reservation;
   }
 

@@ -290,7 +290,7 @@ export interface components {
              * Format: int64
              * @description Milliseconds until the amounts are freed (default 600000).
              */
-            timeoutMs?: number;
+            ttlMs?: number;
         };
         ReservedQuota: {
             /** @description The amount that this reservation asked for. */

@@ -43,7 +43,7 @@ export interface BatchOptions extends CallOptions {
 }
 
 export interface ReserveOptions extends WriteOptions {
-  /** The time until the reservation expires. The default is 10 minutes. */
+  /** The time until the reservation expires. The default is 10 minutes. A retry needs the same value. */
   ttlMs?: number | undefined;
 }
 

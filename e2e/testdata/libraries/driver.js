@@ -20,7 +20,7 @@ async function collect(listing, select) {
   return values;
 }
 
-async function run(client, { method, name, amount, item, limit, id, parts }) {
+async function run(client, { method, name, amount, item, limit, id, ttlMs, parts }) {
   const quota = { name, step: 'total', limit };
   switch (method) {
     case 'add':
@@ -43,10 +43,12 @@ async function run(client, { method, name, amount, item, limit, id, parts }) {
       return (await client.usage(name, { step: 'total' })).rows.map((row) => row.value);
     case 'subjects':
       return (await client.usage(name, { step: 'total', by: ['subject'] })).rows.map((row) => row.subject);
-    case 'consume':
-      return [(await client.consume([quota], amount, { id })).quotas[0].used];
+    case 'consume': {
+      const others = (parts ?? []).map(({ name, amount }) => ({ ...quota, name, amount }));
+      return (await client.consume([quota, ...others], amount, { id })).quotas.map((status) => status.used);
+    }
     case 'reserve':
-      return [(await client.reserve([quota], amount, { id })).id];
+      return [(await client.reserve([quota], amount, { id, ttlMs: ttlMs || undefined })).id];
     case 'settle':
       return [(await client.settle(id, amount)).settled];
     case 'used':

@@ -8,6 +8,7 @@ import ssl
 import sys
 from collections.abc import AsyncIterator, Iterator
 from concurrent.futures import ThreadPoolExecutor
+from datetime import timedelta
 from decimal import Decimal
 from types import SimpleNamespace
 
@@ -67,9 +68,11 @@ async def run(client, call):
         case "subjects":
             return [row.subject for row in (await invoke(client.usage, call.name, step="total", by="subject")).rows]
         case "consume":
-            return [(await invoke(client.consume, [quota], amount, id=id)).quotas[0].used]
+            others = [quipu.Quota(p.name, "total", call.limit, amount=Decimal(p.amount)) for p in call.parts or ()]
+            return [status.used for status in (await invoke(client.consume, [quota, *others], amount, id=id)).quotas]
         case "reserve":
-            return [(await invoke(client.reserve, [quota], amount, id=id)).id]
+            ttl = timedelta(milliseconds=call.ttlMs) if call.ttlMs else None
+            return [(await invoke(client.reserve, [quota], amount, ttl=ttl, id=id)).id]
         case "settle":
             return [(await invoke(client.settle, id, amount)).settled]
         case "used" | "reserved":

@@ -92,9 +92,9 @@ func (a quotaAPI) routes() []route {
 			handler: a.handleCheckQuota, response: quipu.QuotaStatus{}, errorStatuses: []int{http.StatusConflict},
 			query: []queryParameter{
 				stepParam,
-				{name: "limit", schema: numberFrom("minimum", -roundsToZero), required: true, description: "Maximum amount per period."},
+				{name: "limit", schema: nonNegativeNumber(), required: true, description: "Maximum amount per period."},
 				{name: "startDate", schema: matching(`^\d{4}-\d\d-\d\d$`), description: "A date on which a week, month or year starts."},
-				{name: "amount", schema: numberFrom("minimum", -roundsToZero), description: "Fail with 409 if a consume of this amount would."},
+				{name: "amount", schema: nonNegativeNumber(), description: "Fail with 409 if a consume of this amount would."},
 			},
 		},
 		{

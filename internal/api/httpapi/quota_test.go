@@ -110,6 +110,19 @@ quipu_quota_used{quota="a/b",step="day"} 1
 		{"PUT /quotas/calls?step=day", `{"used":-1}`, "", 400, `"field":"used"`},
 		{"DELETE /quotas/calls", "", "", 400, `"field":"step"`},
 
+		// The amount 0 is admitted, although a/b is above its limit.
+		{"POST /consume", quotas + `,"amount":0}`, "", 200, `"used":3,`},
+		{check + "&limit=2.5&amount=0", "", "", 200, `"used":3,`},
+		{
+			"POST /consume",
+			`{"quotas":[{"name":"calls","step":"day","limit":9},{"name":"a/b","step":"day","limit":2.5,"amount":0}]}`,
+			"", 200, `"used":2,"reserved":0,"remaining":7},` + day + `"used":3,`,
+		},
+		{"PUT /reservations/free", quotas + `,"amount":0}`, "", 200, `"state":"open","amount":0,`},
+		{"DELETE /quotas/a%2Fb?step=day", "", "", 409, `problem:reservation-open`},
+		{"PUT /reservations/free", quotas + `,"amount":0,"ttlMs":3600000}`, "", 422, `id-reused`},
+		{"POST /reservations/free/settle", `{"amount":4}`, "", 200, `"used":7,`},
+
 		{"POST /quota-batch", `{}`, "", 400, `"field":"requests"`},
 		{"POST /quota-batch", batch(`{}` + strings.Repeat(",{}", limit.QuotaBatchRequests-1)), "", 413, `requests has more than 100`},
 		{"POST /quota-batch", batch(`{"consume":` + quotas + `}}`), "k", 400, `"field":"requests/1/id"`},
@@ -121,7 +134,7 @@ quipu_quota_used{quota="a/b",step="day"} 1
 		{"POST /consume", ``, "", 400, `"field":"quotas"`},
 		{"POST /consume", `{"quotas":[{}` + strings.Repeat(",{}", limit.QuotasPerRequest) + `]}`, "", 413, `quotas has more than 8`},
 		{"POST /consume", one(`"name":"x","step":"day","limit":1`), "", 400, `more than once`},
-		{"POST /consume", one(`"name":"y","step":"day","limit":1,"amount":0`), "", 400, `"field":"quotas/1/amount"`},
+		{"POST /consume", one(`"name":"y","step":"day","limit":1,"amount":-1`), "", 400, `"field":"quotas/1/amount"`},
 		{"POST /consume", one(`"step":"day","limit":1`), "", 400, `"field":"quotas/1/name"`},
 		{"POST /consume", one(`"name":"y","step":"decade","limit":1`), "", 400, `"field":"quotas/1/step"`},
 		{"POST /consume", one(`"name":"y","step":"day"`), "", 400, `"field":"quotas/1/limit"`},
@@ -130,9 +143,10 @@ quipu_quota_used{quota="a/b",step="day"} 1
 		{"POST /consume", one(`"name":"y","step":"year","limit":1,"startDate":"2030-02-29"`), "", 400, `"field":"quotas/1/startDate"`},
 		{"POST /consume", one(`"name":"y","step":"year","limit":1,"start":"2030-02-01"`), "", 400, `"field":"quotas/1/start"`},
 		{"POST /consume", quotas + `,"amount":null}`, "", 400, `"field":"amount"`},
-		{"POST /consume", quotas + `,"amount":1e-19}`, "", 400, `"field":"amount"`},
+		{"POST /consume", quotas + `,"amount":-1e-18}`, "", 400, `"field":"amount"`},
 		{"POST /consume", quotas + `}`, "a b", 400, `"field":"Idempotency-Key"`},
-		{"PUT /reservations/r", quotas + `,"timeoutMs":0}`, "", 400, `"field":"timeoutMs"`},
+		{"PUT /reservations/r", quotas + `,"ttlMs":0}`, "", 400, `"field":"ttlMs"`},
+		{"PUT /reservations/r", quotas + `,"timeoutMs":1}`, "", 400, `"field":"timeoutMs"`},
 		{"PUT /reservations/%00", quotas + `}`, "", 400, `"field":"id"`},
 		{check, "", "", 400, `"field":"limit"`},
 		{check + "&limit=NaN", "", "", 400, `"field":"limit"`},
@@ -265,7 +279,7 @@ func TestQuotaRateLimit(t *testing.T) {
 func FuzzQuotaRequests(f *testing.F) {
 	f.Add(`{"quotas":[{"name":"a","step":"day","limit":2.5}],"amount":0.5}`, `{"amount":3}`)
 	f.Add(`{"quotas":[{"name":"a","step":"year","limit":9,"startDate":"9999-12-31"}]}`, `{"amount":9223372036854775807.9}`)
-	f.Add(`{"quotas":[{"name":"a","step":"day","limit":0}],"timeoutMs":1}`, `{"amount":-1}`)
+	f.Add(`{"quotas":[{"name":"a","step":"day","limit":0}],"ttlMs":1}`, `{"amount":-1}`)
 	f.Add(`{"quotas":[{"name":"a","step":"total","limit":9,"amount":2}]}`, `{"quotas":[{"name":"a","step":"total","amount":3}]}`)
 	f.Add(`{"quotas":[{"name":"a","step":"total","limit":9}]}`, `{"used":9223372036854775807.9}`)
 	s := newQuotaServer(f, nil)

@@ -32,9 +32,9 @@ type (
 		Amount *wire.Number         `json:"amount,omitempty" doc:"Amount to use of each quota that has none of its own (default 1)."`
 	}
 	reserveJSON struct {
-		Quotas    quotaList[quotaJSON] `json:"quotas"`
-		Amount    *wire.Number         `json:"amount,omitempty" doc:"Amount to hold of each quota that has none of its own (default 1)."`
-		TimeoutMs *int64               `json:"timeoutMs,omitempty" minimum:"1" doc:"Milliseconds until the amounts are freed (default 600000)."`
+		Quotas quotaList[quotaJSON] `json:"quotas"`
+		Amount *wire.Number         `json:"amount,omitempty" doc:"Amount to hold of each quota that has none of its own (default 1)."`
+		TTLMs  *int64               `json:"ttlMs,omitempty" minimum:"1" doc:"Milliseconds until the amounts are freed (default 600000)."`
 	}
 	quotaAmountJSON struct {
 		Name   string       `json:"name"`
@@ -156,8 +156,8 @@ func (j *consumeJSON) parse(id store.RequestID) (quota.Request, error) {
 
 func (j *reserveJSON) parse(id string) (quota.Request, error) {
 	req := quota.Request{Action: quota.Reserve, ReservationID: id, TTLMs: limit.ReservationTTL.Milliseconds()}
-	if j.TimeoutMs != nil {
-		req.TTLMs = *j.TimeoutMs
+	if j.TTLMs != nil {
+		req.TTLMs = *j.TTLMs
 	}
 	return parseAdmission(req, j.Quotas, j.Amount)
 }

@@ -215,19 +215,16 @@ func newRegistry() huma.Registry {
 // constrainQuotas adds the constraints of the writes to quotas.
 func constrainQuotas(schema func(body any) *huma.Schema) {
 	field := func(body any, name string) *huma.Schema { return schema(body).Properties[name] }
-	for _, body := range []any{consumeJSON{}, reserveJSON{}, quotaJSON{}} {
-		field(body, "amount").Extensions = numberFrom("exclusiveMinimum", roundsToZero).Extensions
+	for _, body := range []any{consumeJSON{}, reserveJSON{}, settleJSON{}, quotaJSON{}, quotaAmountJSON{}} {
+		field(body, "amount").Extensions = nonNegativeNumber().Extensions
 	}
-	for _, s := range []*huma.Schema{
-		field(settleJSON{}, "amount"), field(quotaAmountJSON{}, "amount"), field(quotaJSON{}, "limit"), field(quotaUsageJSON{}, "used"),
-	} {
-		s.Extensions = numberFrom("minimum", -roundsToZero).Extensions
-	}
+	field(quotaJSON{}, "limit").Extensions = nonNegativeNumber().Extensions
+	field(quotaUsageJSON{}, "used").Extensions = nonNegativeNumber().Extensions
 	for _, body := range []any{consumeJSON{}, reserveJSON{}} {
 		field(body, "quotas").MinItems = new(1)
 		field(body, "quotas").MaxItems = new(limit.QuotasPerRequest)
 	}
-	field(reserveJSON{}, "timeoutMs").Maximum = new(float64(limit.MaxReservationTTL.Milliseconds()))
+	field(reserveJSON{}, "ttlMs").Maximum = new(float64(limit.MaxReservationTTL.Milliseconds()))
 	field(settleJSON{}, "quotas").MaxItems = new(limit.QuotasPerRequest)
 	listsQuotas := object{"required": []string{"quotas"}, "properties": object{"quotas": object{"minItems": 1}}}
 	schema(settleJSON{}).Extensions = object{"anyOf": []object{requires("amount"), listsQuotas}}
@@ -269,10 +266,8 @@ func (r *route) requestBody(registry huma.Registry) *huma.RequestBody {
 // roundsToZero is the largest number that is rounded to 0. Amounts and limits are validated after rounding.
 const roundsToZero = 0.5 / quipu.FractionScale
 
-// numberFrom returns the schema of a number with the given minimum or exclusiveMinimum.
-func numberFrom(keyword string, bound float64) *huma.Schema {
+func nonNegativeNumber() *huma.Schema {
 	s := numberSchema{}.Schema(nil)
-	delete(s.Extensions, "minimum")
-	s.Extensions[keyword] = bound
+	s.Extensions["minimum"] = -roundsToZero
 	return s
 }

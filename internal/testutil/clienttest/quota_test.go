@@ -40,7 +40,7 @@ func TestQuotaLostResponse(t *testing.T) {
 	s.intercept(loseResponse)
 	r, err := s.client.Reserve(ctx, "short", quipu.Int(5), time.Second, q)
 	if !isUnknownAfter(err, quipu.ErrReservationClosed) || r.State != quipu.ReservationExpired {
-		t.Errorf("reserve with a short timeout: got %+v, %v; want an expired reservation", r, err)
+		t.Errorf("reserve with a short TTL: got %+v, %v; want an expired reservation", r, err)
 	}
 
 	credits := quipu.Quota{Name: "..", Step: "total", Limit: quipu.Int(900), Amount: new(quipu.Int(500))}

@@ -213,10 +213,13 @@ class AsyncClient:
     async def reserve(
         self, quotas: Iterable[Quota], amount: Amount = 1, *, ttl: timedelta | None = None, id: str | None = None
     ) -> Reservation:
-        """Holds an amount of each quota until settle, or for ttl (default 10 minutes). It is denied like consume."""
+        """Holds an amount of each quota until settle, or for ttl (default 10 minutes). It is denied like consume.
+
+        A reservation cannot be extended: a retry with the same id needs the same ttl.
+        """
         body = without_none(
             quotas=[_wire.encode_quota(quota, amount) for quota in quotas],
-            timeoutMs=encode_duration("ttl", ttl),
+            ttlMs=encode_duration("ttl", ttl),
         )
         return await self._write_quotas(id_or_new(id), _wire.decode_reservation, reserve=body)
 
