@@ -21,7 +21,6 @@ import type {
   ListOptions,
   ListQuotasOptions,
   Operation,
-  QuotaQuery,
   ReserveOptions,
   SetOptions,
   SettleOptions,
@@ -190,10 +189,9 @@ export class Client {
    *
    * @throws {QuotaExceededError} if the quota has an `amount`, and no room for it.
    */
-  async checkQuota(quota: QuotaQuery, options: CallOptions = {}): Promise<wire.QuotaStatus> {
+  async checkQuota(quota: wire.Quota, options: CallOptions = {}): Promise<wire.QuotaStatus> {
     const { name, limit, amount, ...rest } = quota;
-    const query: Query = rest;
-    if (limit !== undefined) query.limit = encodeAmount('limit', limit);
+    const query: Query = { ...rest, limit: encodeAmount('limit', limit) };
     if (amount !== undefined) query.amount = encodeAmount('amount', amount);
     return this.#read<wire.QuotaStatus>(`quotas/${encodeSegment('name', name)}`, 'remaining', query, options);
   }

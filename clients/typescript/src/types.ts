@@ -1,4 +1,3 @@
-import type { Amount } from './encode.js';
 import type * as wire from './openapi.js';
 
 /** The part of `fetch` that the client uses. The body of the response must be an async iterable of bytes. */
@@ -85,8 +84,3 @@ export interface UsageOptions extends CallOptions, Partial<Pick<wire.Usage, 'ste
 }
 
 export type UsageReport = Omit<wire.Usage, 'cursor'>;
-
-export interface QuotaQuery extends Omit<wire.Quota, 'limit'> {
-  /** The default is the limit of the last call that the quota admitted. */
-  limit?: Amount | undefined;
-}
