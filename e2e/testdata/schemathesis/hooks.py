@@ -33,7 +33,7 @@ INEXPRESSIBLE = [
 ]
 
 # The minimum and maximum of an amount do not apply to its string form.
-OUT_OF_RANGE = r"expected a number of at most 128 characters|(amount|limit|used) must not be negative"
+OUT_OF_RANGE = r"expected a number of at most 128 characters|(amount|ifUsed|limit|used) must not be negative"
 AMOUNTS = {"amount", "delta", "ifUsed", "limit", "lower", "upper", "used", "value"}
 
 

@@ -108,6 +108,7 @@ quipu_quota_used{quota="a/b",step="day"} 1
 		{"PUT /quotas/calls?step=day", `{"used":0,"ifUsed":"77"}`, "", 412, `"field":"ifUsed"`},
 		{"PUT /quotas/calls?step=day", `{}`, "", 400, `"field":"used"`},
 		{"PUT /quotas/calls?step=day", `{"used":-1}`, "", 400, `"field":"used"`},
+		{"PUT /quotas/calls?step=day", `{"used":1,"ifUsed":-1}`, "", 400, `"field":"ifUsed"`},
 		{"DELETE /quotas/calls", "", "", 400, `"field":"step"`},
 
 		// The amount 0 is admitted, although a/b is above its limit.

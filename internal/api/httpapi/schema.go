@@ -220,6 +220,7 @@ func constrainQuotas(schema func(body any) *huma.Schema) {
 	}
 	field(quotaJSON{}, "limit").Extensions = nonNegativeNumber().Extensions
 	field(quotaUsageJSON{}, "used").Extensions = nonNegativeNumber().Extensions
+	field(quotaUsageJSON{}, "ifUsed").Extensions = nonNegativeNumber().Extensions
 	for _, body := range []any{consumeJSON{}, reserveJSON{}} {
 		field(body, "quotas").MinItems = new(1)
 		field(body, "quotas").MaxItems = new(limit.QuotasPerRequest)

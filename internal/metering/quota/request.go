@@ -83,6 +83,11 @@ func (r *Request) Validate() error {
 			return err
 		}
 	}
+	if r.IfUsed != nil {
+		if err := validateNotNegative("ifUsed", *r.IfUsed); err != nil {
+			return err
+		}
+	}
 	for i, q := range r.Quotas {
 		if err := q.Validate(); err != nil {
 			return err
