@@ -35,7 +35,7 @@ RACE_PACKAGES := $(CLIENT)/... ./internal/testutil/clienttest \
 	./internal/api/respapi ./internal/auth ./internal/background ./internal/limit/... ./internal/network/... \
 	./internal/node/... ./internal/pool ./internal/raftstore ./internal/reload ./internal/tablestore/ring
 
-FUZZ_TARGETS := long-fuzz-api long-fuzz-metering long-fuzz-peers long-fuzz-values long-fuzz-ledger
+FUZZ_TARGETS := long-fuzz-api long-fuzz-metering long-fuzz-peers long-fuzz-values long-fuzz-ledger long-fuzz-quotas
 # The parts of make test-long. Each finishes within an hour on two cores.
 LONG_TARGETS := long-packages long-processes long-clients long-systems long-race long-mutants-raft long-mutants-table \
 	$(FUZZ_TARGETS) long-ids long-release aging soak test-kubernetes
@@ -180,7 +180,8 @@ long-fuzz-api: FUZZED := ./internal/api/...
 long-fuzz-metering: FUZZED := ./internal/metering/... ./internal/tool/...
 long-fuzz-peers: FUZZED := ./internal/network/... ./internal/tablestore/...
 long-fuzz-values: FUZZED := $(CLIENT)/... ./internal/store ./internal/raftstore/...
-long-fuzz-ledger: FUZZED := ./internal/ledger/... ./internal/quotarules
+long-fuzz-ledger: FUZZED := ./internal/ledger/...
+long-fuzz-quotas: FUZZED := ./internal/quotarules
 $(FUZZ_TARGETS):
 	FUZZ_TIME=$(or $(FUZZ_TIME),10m) scripts/fuzz.sh $(FUZZED)
 

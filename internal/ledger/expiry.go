@@ -211,16 +211,16 @@ func (c *cache) storedSweeps(ld *loader, from []byte, now int64, limit int, ops 
 	return ops, err
 }
 
-// allSweeps returns sweep operations for all expired names, and possibly for other names, which a sweep does
-// not affect. It reads the storage while the lock is held.
-func (c *cache) allSweeps() (ops []store.Op) {
+// allSweeps returns sweep operations for all names that expire by the given time, and possibly for others.
+// A sweep affects only expired names. It reads the storage while the lock is held.
+func (c *cache) allSweeps(until int64) (ops []store.Op) {
 	c.cachedExpiries.Scan(func(x expiringName) bool {
-		if e := c.names.entry(x.index); c.meta.isExpired(x.expireAt) {
+		if e := c.names.entry(x.index); x.expireAt <= until {
 			ops = append(ops, sweepOp(c.names.tenant(e).name, c.names.ownedName(e)))
 		}
-		return c.meta.isExpired(x.expireAt)
+		return x.expireAt <= until
 	})
-	due := kv.Range{Start: []byte{kv.PrefixExpiry}, End: numberKeyEnd(kv.PrefixExpiry, uint64(c.meta.time))}
+	due := kv.Range{Start: []byte{kv.PrefixExpiry}, End: numberKeyEnd(kv.PrefixExpiry, uint64(until))}
 	err := scanAll(context.Background(), c.storage, due, func(key, value []byte) error {
 		if _, _, name, valid := parseExpiryKey(key); valid {
 			ops = append(ops, sweepOp(string(value), string(name)))

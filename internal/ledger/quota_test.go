@@ -109,3 +109,33 @@ func TestPreloadCachesQuotas(t *testing.T) {
 		t.Errorf("got %v after %d reads, want success without a read", res.Code, l.cache.misses)
 	}
 }
+
+// TestRewindPrunesHolds checks that an expired hold does not count again, even if it is not cached.
+func TestRewindPrunesHolds(t *testing.T) {
+	reserveAll := func(l *testLedger, id string) quipu.Code {
+		q := quotarules.Quota{Key: "q", Amount: quipu.Int(1), Limit: quipu.Int(1)}
+		q.Bounds = quotarules.Bounds{End: quotarules.Forever, NextEnd: quotarules.Forever}
+		req := quotarules.Request{
+			Action: quotarules.Reserve, ReservationID: id, TTLMs: 1000, Quotas: []quotarules.Quota{q},
+			Zone: "UTC", IsDefaultZone: true,
+		}
+		return l.exec(req.Op(quipu.DefaultTenant, 1000)).Code
+	}
+	checksums := make(map[uint64]bool)
+	for _, cached := range []bool{true, false} {
+		l := newTestLedger(t, pebblekv.Options{})
+		first := reserveAll(l, "first")
+		if !cached {
+			l.checkpointAndReopen()
+		}
+		l.advanceClock(2000)
+		l.apply(&Entry{Type: EntryRewind, Rewind: 3_600_000})
+		if second := reserveAll(l, "second"); first != quipu.CodeOK || second != quipu.CodeOK {
+			t.Errorf("cached: %t: got %v and %v, want both admitted", cached, first, second)
+		}
+		checksums[l.Stats().Checksum] = true
+	}
+	if len(checksums) != 1 {
+		t.Error("the checksum depends on the cache")
+	}
+}

@@ -1,6 +1,12 @@
 package ledger
 
-import "github.com/quipudb/quipu/internal/store"
+import (
+	"cmp"
+	"slices"
+
+	"github.com/quipudb/quipu/internal/quotarules"
+	"github.com/quipudb/quipu/internal/store"
+)
 
 // This file sets log time back after a wrong clock has moved it ahead.
 //
@@ -33,7 +39,7 @@ func (sm *machine) rewindTime(total int64) {
 		return
 	}
 	m.opNumber++
-	sm.removeExpired() // otherwise these names would become visible again
+	sm.removeExpired() // otherwise it would become visible again
 	m.rewind += delta
 	m.time -= delta
 	m.idGenerationStart = min(m.idGenerationStart, m.time)
@@ -44,11 +50,21 @@ func (sm *machine) rewindTime(total int64) {
 	}
 }
 
-// removeExpired removes all expired names that have not been swept yet.
+// removeExpired removes all expired names that have not been swept yet, and the expired parts of
+// packed values.
 func (sm *machine) removeExpired() {
-	ops := sm.cache.allSweeps()
+	ops := sm.cache.allSweeps(sm.meta.time + quotarules.PruneWindowMs)
+	// The order depends on the cache, but the checksum must not.
+	slices.SortFunc(ops, func(a, b store.Op) int {
+		return cmp.Or(cmp.Compare(a.Tenant, b.Tenant), cmp.Compare(a.Name, b.Name))
+	})
 	for i := range ops {
-		sm.applyOp(&ops[i], store.Hash(ops[i].Tenant, ops[i].Name))
+		op, hash := &ops[i], store.Hash(ops[i].Tenant, ops[i].Name)
+		sm.applyOp(op, hash)
+		v := sm.lookup(op.Tenant, op.Name, hash)
+		if value := quotarules.Prune(op.Name, v.packed, sm.meta.time); value != v.packed {
+			sm.writePacked(op.Tenant, &quotarules.Write{Name: op.Name, Value: value, ExpireAtMs: v.expireAt})
+		}
 	}
 }
 

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"slices"
 	"strconv"
+	"strings"
 
 	"github.com/quipudb/quipu/clients/go/quipu"
 )
@@ -117,6 +118,23 @@ func (v *View) sumHolds(p *period) {
 		}
 	}
 	p.Reserved = v.total(p, p.minutes, 0).amount
+}
+
+// PruneWindowMs is the longest time for which a name outlasts a part of its value that Prune removes.
+const PruneWindowMs = 60_000
+
+// Prune returns the value of a name without its expired holds. A store must do that before it sets
+// log time back, or they would count again although their reservations remain expired.
+func Prune(name, value string, nowMs int64) string {
+	if !strings.HasPrefix(name, holdsPrefix) {
+		return value
+	}
+	d := decoder{data: value}
+	seconds := d.holds(nowMs / 1000)
+	if !d.done() {
+		return value
+	}
+	return string(encoder(nil).holds(seconds))
 }
 
 // addHold adds an admitted reservation to p. The caller must then save p.

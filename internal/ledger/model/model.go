@@ -158,6 +158,7 @@ func (m *Model) Rewind(timestamp, total int64) {
 	for _, op := range m.Expired(m.time, math.MaxInt) {
 		m.applyOp(&op)
 	}
+	m.prunePacked()
 	m.rewind += delta
 	m.time -= delta
 	m.watermark = min(m.watermark, m.time)

@@ -30,6 +30,16 @@ func (m *Model) applyQuota(op *store.Op) store.Result {
 	return store.Result{Code: d.Code, Reply: d.Reply, Now: m.time, Revision: m.opNumber}
 }
 
+func (m *Model) prunePacked() {
+	for _, t := range m.tenants {
+		for name, e := range t.names {
+			if value := quotarules.Prune(name, e.packed, m.time); value != e.packed {
+				e.packed, e.revision = value, m.opNumber
+			}
+		}
+	}
+}
+
 // Get implements quotarules.Reader.
 func (t tx) Get(name string) (value string, exists bool) {
 	if e := t.m.find(t.tenant, name); e != nil {

@@ -365,8 +365,6 @@ func (m *model) jumpOrReset(f *fixture, rng *rand.Rand) {
 		m.advance(f, jumps[rng.IntN(len(jumps))])
 		return
 	}
-	// Complete the minute. Otherwise, the holds that have expired in it would count again.
-	m.advance(f, m.now.Truncate(time.Minute).Add(time.Minute).Sub(m.now))
 	f.rewind(m.now.Sub(m.jumpedFrom))
 	m.jumpedTo = later(m.jumpedTo, m.now)
 	m.now, m.jumpedFrom = m.jumpedFrom, time.Time{}

@@ -736,6 +736,18 @@ func TestClockReset(t *testing.T) {
 	f.expect(f.consume("", "1", q), "api 13:00 2+0/10")
 }
 
+// TestExpiryJustBeforeClockReset checks that a hold stays expired, although its minute has not ended.
+func TestExpiryJustBeforeClockReset(t *testing.T) {
+	f, q := newFixture(t, "UTC", noon), per(metering.Total, "api", "10")
+	f.reserve("expired", "3", time.Second, q)
+	f.reserve("open", "2", 30*time.Second, q)
+	f.advance(2 * time.Second)
+	f.rewind(time.Hour)
+	f.expect(f.reservation("expired"), "expired api 00:00 0+2/10")
+	f.expect(f.settle("open", "1"), "settled api 00:00 1+0/10")
+	f.expect(f.delete("", q), "deleted=true")
+}
+
 func TestDeleteAfterClockReset(t *testing.T) {
 	f, q := newFixture(t, "UTC", noon), per(metering.Hour, "api", "10")
 	f.consume("", "6", q)

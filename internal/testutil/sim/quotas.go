@@ -174,7 +174,7 @@ func (r *quotaReplica) Get(name string) (value string, exists bool) {
 func (n *node) checkQuotas(h *quotaHistory) error {
 	reader, _ := n.proc.store.Stale()
 	r := &quotaReplica{reader: reader}
-	usedErr, reservedErr := r.checkUsed(h), r.checkReserved(h, !n.sim.logTimeTrustedSince(0))
+	usedErr, reservedErr := r.checkUsed(h), r.checkReserved(h)
 	if err := errors.Join(r.err, usedErr, reservedErr); err != nil {
 		return fmt.Errorf("quotas of %s: %w", n.name, err)
 	}
@@ -196,9 +196,8 @@ func (r *quotaReplica) checkUsed(h *quotaHistory) error {
 	return nil
 }
 
-// checkReserved checks that each period holds the sum of its open reservations. A reset of log time can
-// bring back the holds that expired in the minute before it.
-func (r *quotaReplica) checkReserved(h *quotaHistory, wasReset bool) error {
+// checkReserved checks that each period holds the sum of its open reservations.
+func (r *quotaReplica) checkReserved(h *quotaHistory) error {
 	view := quotarules.NewView(r, r.read("absent").Now)
 	got, want := make(map[int64]int64), make(map[int64]int64) // by the end of the period
 	for _, id := range h.reservations {
@@ -214,7 +213,7 @@ func (r *quotaReplica) checkReserved(h *quotaHistory, wasReset bool) error {
 		}
 	}
 	for end := range got {
-		if got[end] < want[end] || got[end] > want[end] && !wasReset {
+		if got[end] != want[end] {
 			return fmt.Errorf("got the reserved amounts %v, want %v", got, want)
 		}
 	}
