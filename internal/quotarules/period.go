@@ -28,11 +28,11 @@ type period struct {
 type otherPeriods struct {
 	lastEnd  int64 // none ends later; it is in the future only if log time was set back
 	expireAt int64 // none expires later
-	held     []heldPeriod
+	recent   []recentPeriod
 }
 
-// heldPeriod is a period that may have open reservations until the given time.
-type heldPeriod struct{ end, until int64 }
+// recentPeriod is a period that is the previous one, or may have open reservations, until the given time.
+type recentPeriod struct{ end, until int64 }
 
 func periodName(key string, end int64) string {
 	return periodPrefix + strconv.FormatInt(end, 10) + "/" + key
@@ -70,15 +70,32 @@ func (v *View) periodEnding(key string, end int64) period {
 // returns false if it needs q.Bounds, and they do not contain log time.
 func (v *View) advance(p *period, q *Quota) bool {
 	if now := v.now(); !p.contains(now) {
-		if now < q.Bounds.Start || now >= q.Bounds.End {
+		switch resumed, ok := v.resume(p); {
+		case ok:
+			*p = resumed
+		case now < q.Bounds.Start || now >= q.Bounds.End:
 			return false
-		}
-		if p.End != q.Bounds.End { // they are equal if log time was set back before a shortened start
+		case p.End != q.Bounds.End: // they are equal if log time was set back before a shortened start
 			*p = v.periodAfter(*p, q.Bounds)
 		}
 	}
 	p.Limit, p.startDate = q.Limit, q.StartDate
 	return true
+}
+
+// resume returns a recent period that is current again, because log time was set back. The request's
+// bounds would not find it if the start date has changed.
+func (v *View) resume(latest *period) (p period, ok bool) {
+	for _, recent := range latest.others.recent {
+		if recent.end <= v.now() {
+			continue
+		}
+		if p = v.loadPeriod(latest.key, periodName(latest.key, recent.end)); p.contains(v.now()) {
+			p.replaces = new(*latest)
+			return p, true
+		}
+	}
+	return period{}, false
 }
 
 // periodAfter returns the period with the bounds b, which is not the latest. If the start date has
@@ -105,8 +122,8 @@ func (v *View) periodAfter(latest period, b Bounds) period {
 // hasOpenReservation reports whether any period of a quota has an open reservation.
 func (v *View) hasOpenReservation(latest *period) bool {
 	isOpen := len(latest.minutes) > 0
-	for _, held := range latest.others.held {
-		p := v.loadPeriod(latest.key, periodName(latest.key, held.end))
+	for _, recent := range latest.others.recent {
+		p := v.loadPeriod(latest.key, periodName(latest.key, recent.end))
 		isOpen = isOpen || len(p.minutes) > 0
 	}
 	return isOpen
@@ -121,11 +138,13 @@ func (t *transaction) saveAsLatest(p *period) {
 		p.others = otherPeriods{
 			lastEnd:  max(old.others.lastEnd, old.End),
 			expireAt: max(old.others.expireAt, old.expireAt),
-			held:     slices.DeleteFunc(old.others.held, func(h heldPeriod) bool { return h.end == p.End }),
+			recent:   slices.DeleteFunc(old.others.recent, func(r recentPeriod) bool { return r.end == p.End }),
 		}
+		until := old.listedUntil
 		if n := len(old.minutes); n > 0 {
-			p.others.held = append(p.others.held, heldPeriod{old.End, old.minutes[n-1].until})
+			until = max(until, old.minutes[n-1].until)
 		}
+		p.others.recent = append(p.others.recent, recentPeriod{old.End, until})
 		old.isLatest, old.others = false, otherPeriods{}
 		t.save(old)
 	}
@@ -136,9 +155,9 @@ func (t *transaction) saveAsLatest(p *period) {
 func (t *transaction) save(p *period) {
 	e := make(encoder, 0, 256).int(p.Start).int(p.End).amount(p.Limit).amount(p.Used)
 	e = e.int(p.startDate).int(p.listedUntil).int(p.expireAt).holds(p.minutes)
-	e = e.int(p.others.lastEnd).int(p.others.expireAt).int(int64(len(p.others.held)))
-	for _, held := range p.others.held {
-		e = e.int(held.end).int(held.until)
+	e = e.int(p.others.lastEnd).int(p.others.expireAt).int(int64(len(p.others.recent)))
+	for _, recent := range p.others.recent {
+		e = e.int(recent.end).int(recent.until)
 	}
 	if p.isLatest {
 		t.put(LatestPrefix+p.key, e, max(p.expireAt, p.others.expireAt))
@@ -161,8 +180,8 @@ func (v *View) loadPeriod(key, name string) period {
 		others: otherPeriods{lastEnd: d.time(), expireAt: d.time()},
 	}
 	for range d.count() {
-		if held := (heldPeriod{end: d.time(), until: d.time()}); held.until > v.now() {
-			p.others.held = append(p.others.held, held)
+		if recent := (recentPeriod{end: d.time(), until: d.time()}); recent.until > v.now() {
+			p.others.recent = append(p.others.recent, recent)
 		}
 	}
 	if !v.accept(name, &d) {

@@ -350,7 +350,7 @@ func TestStoredFormat(t *testing.T) {
 "\x01q/holds/1896048000/1896048120/a/b month" until 1896048120000
   01dacb8d8807010400
 "\x01q/l/a/b month" until 1901145600000
-  80cb8d8807809fa1890714001000be922d80dcc48a0780dcc48a070080cb8d8807809fa189070180cb8d8807f8cb8d8807
+  80cb8d8807809fa1890714001000be922d80dcc48a0780dcc48a070080cb8d8807809fa189070180cb8d8807809fa18907
 "\x01q/open/open" until 1896048090000
   0400
 "\x01q/period/1896048000/a/b month" until 1898467200000
@@ -746,6 +746,24 @@ func TestExpiryJustBeforeClockReset(t *testing.T) {
 	f.expect(f.reservation("expired"), "expired api 00:00 0+2/10")
 	f.expect(f.settle("open", "1"), "settled api 00:00 1+0/10")
 	f.expect(f.delete("", q), "deleted=true")
+}
+
+// TestClockResetWithNewStartDate checks that a full period resumes, although no request has its bounds.
+func TestClockResetWithNewStartDate(t *testing.T) {
+	old := per(metering.Month, "api", "100").from("2026-01-17")
+	changed := old.from("2026-01-25")
+	for _, duringJump := range []Quota{old, changed} {
+		for _, days := range []time.Duration{3, 20} {
+			f := newFixture(t, "UTC", noon)
+			f.consume("", "99", old)
+			f.advance(days * 24 * time.Hour)
+			f.consume("", "1", duringJump)
+			f.rewind(days * 24 * time.Hour)
+			f.expect(f.consume("", "2", changed), "api 00:00 99+0/100, quota-exceeded")
+			f.consume("", "1", changed)
+			f.expect(f.period(changed), "2029-12-17T00:00:00Z 2030-01-17T00:00:00Z 100")
+		}
+	}
 }
 
 func TestDeleteAfterClockReset(t *testing.T) {
