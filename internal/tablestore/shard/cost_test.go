@@ -266,14 +266,23 @@ func newField(i int) store.Op {
 	return op
 }
 
-// Bloom filters must show that nearly all new fields are absent.
+// Bloom filters must show that nearly all new fields are absent. Writes also pay for a scan of the
+// hash, which must take few calls and read each part once.
 func TestCostOfNewFields(t *testing.T) {
 	run(t, func(f *fixture) {
 		const added = 1000
 		o, n := f.acquire(), manyNames()
 		f.writeMany(o, n, newField)
 		o = f.coldOwner(o)
+		reads := make([]store.Op, added)
+		for i := range reads {
+			reads[i] = newField(n + i)
+			reads[i].Kind = store.KindGetField
+		}
 		f.expectCost(o, cost{calls: smallCost.calls + added/100, bytes: f.totalBlobBytes() / 2}, func() {
+			f.expectError(o.Read(f.Context(), reads, make([]store.Result, added)), nil)
+		})
+		f.expectCost(o, cost{calls: smallCost.calls, bytes: f.totalBlobBytes()}, func() {
 			f.writeMany(o, added, func(i int) store.Op { return newField(n + i) })
 		})
 	})
