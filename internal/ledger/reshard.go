@@ -15,6 +15,7 @@ import (
 	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/ledger/kv"
 	"github.com/quipudb/quipu/internal/ledger/pebblekv"
+	"github.com/quipudb/quipu/internal/quotarules"
 	"github.com/quipudb/quipu/internal/store"
 )
 
@@ -91,7 +92,8 @@ func NewResharder(cfg ReshardConfig) *Resharder {
 // Add verifies and copies a source, whose export has been imported into dir.
 func (r *Resharder) Add(ctx context.Context, source int, dir string, fs vfs.FS) error {
 	return view(ctx, dir, fs, func(disk *pebblekv.Storage, m *meta) error {
-		if lead := time.UnixMilli(m.time).Sub(r.cfg.Now()); lead > maxClockLead && !r.cfg.ResetClock {
+		lead := time.UnixMilli(m.time).Sub(r.cfg.Now())
+		if lead > maxClockLead && !r.cfg.ResetClock {
 			return fmt.Errorf("%w by %v", ErrClockAhead, lead.Round(time.Second))
 		}
 		report, err := verifyValues(ctx, disk, m) // the copy reads every block, with its checksum
@@ -103,7 +105,7 @@ func (r *Resharder) Add(ctx context.Context, source int, dir string, fs vfs.FS) 
 			target.tenants = append(target.tenants, tenant)
 		}
 		c := sourceCopier{
-			Resharder: r, source: source, meta: m, heirs: r.heirsOf(source),
+			Resharder: r, source: source, meta: m, heirs: r.heirsOf(source), rewinds: r.cfg.ResetClock && lead > 0,
 			byID: make(map[uint64]placement), byKeyspace: make(map[uint64]placement),
 		}
 		for _, target := range c.heirs {
@@ -222,9 +224,10 @@ func (r *Resharder) Check(ctx context.Context, target int, dir string, fs vfs.FS
 // sourceCopier rewrites the keys of one source.
 type sourceCopier struct {
 	*Resharder
-	source int
-	meta   *meta
-	heirs  []int
+	source  int
+	meta    *meta
+	heirs   []int
+	rewinds bool // the source's log time is set back
 	// The placement of each tenant, by its numbers in the source.
 	byID, byKeyspace map[uint64]placement
 	key              []byte // a buffer
@@ -278,7 +281,9 @@ func (c *sourceCopier) copyPair(key, value []byte) error {
 	switch key[0] {
 	case kv.PrefixMeta, kv.PrefixTenant:
 		return nil
-	case kv.PrefixName, kv.PrefixItem:
+	case kv.PrefixName:
+		return c.copyName(key, value)
+	case kv.PrefixItem:
 		return c.copyToKeyspace(key, value, 1)
 	case kv.PrefixExpiry:
 		return c.copyToKeyspace(key, value, 1+8)
@@ -290,6 +295,19 @@ func (c *sourceCopier) copyPair(key, value []byte) error {
 
 func unknownKey(key []byte) error {
 	return fmt.Errorf("%w: the key %.64q belongs to no tenant", ErrInconsistent, key)
+}
+
+// copyName omits the expired parts of a packed value if log time is set back, as rewindTime does.
+func (c *sourceCopier) copyName(key, value []byte) error {
+	if c.rewinds && len(key) > nameKeyOffset {
+		s, err := decodeNameValue(value)
+		if err != nil {
+			return err
+		}
+		s.packed = quotarules.Prune(unsafeString(key[nameKeyOffset:]), s.packed, c.meta.time)
+		value = appendNameValue(nil, &s)
+	}
+	return c.copyToKeyspace(key, value, 1)
 }
 
 // copyToKeyspace copies a pair whose key has a keyspace at the given offset.
