@@ -126,7 +126,10 @@ func storedZone(ctx context.Context, r store.Reader, tenant string, hash int64) 
 		return loc.(*time.Location), nil
 	}
 	var name string
-	req := store.ListRequest{Target: store.ListItems, Kind: store.KindHash, Tenant: tenant, Name: naming.CalendarHash, Prefix: naming.ZoneNamePrefix}
+	req := store.ListRequest{
+		Target: store.ListItems, Kind: store.KindHash, Tenant: tenant,
+		Name: naming.CalendarHash, Prefix: naming.ZoneNamePrefix,
+	}
 	err = Scan(ctx, r, req, func(e *store.ListEntry) error {
 		name = e.Name[len(naming.ZoneNamePrefix):]
 		return nil
