@@ -106,7 +106,7 @@ public final class QuipuClient {
             throw new IllegalArgumentException(
                     "delta " + delta + " has more than " + MAX_DECIMAL_PLACES + " decimal places");
         }
-        var operation = Map.of("op", "add", "tenant", tenant, "name", name, "delta", delta.toString(), "key", id);
+        var operation = Map.of("op", "add", "tenant", tenant, "name", name, "delta", delta.toString(), "id", id);
         String body = GSON.toJson(List.of(operation));
         if (!StandardCharsets.UTF_8.newEncoder().canEncode(body)) { // Java would send "?" instead
             throw new IllegalArgumentException("the tenant, name or ID has a lone surrogate");

@@ -200,7 +200,7 @@ func (op *Op) validateMember() error {
 func (o *Options) validate(k Kind) error {
 	switch {
 	case k.IsRead() && !o.ID.IsZero():
-		return quipu.Invalid("key", "is not allowed for %s: reads are always safe to retry", k)
+		return quipu.Invalid("id", "is not allowed for %s: reads are always safe to retry", k)
 	case (o.Lower != nil || o.Upper != nil || o.Saturate || o.Clamp) && !k.Accepts(ArgBounds):
 		return quipu.Invalid("bounds", "are not allowed for %s", k)
 	case o.Lower != nil && o.Upper != nil && o.Lower.Cmp(*o.Upper) > 0:

@@ -68,11 +68,11 @@ func ParseRequestID(key string) (RequestID, error) {
 		return RequestID{Key: raw, IsUUIDv7: true}, nil
 	}
 	if key == "" || len(key) > MaxKeyBytes {
-		return RequestID{}, quipu.Invalid("key", "has %d bytes: must be 1 to %d", len(key), MaxKeyBytes)
+		return RequestID{}, quipu.Invalid("id", "has %d bytes: must be 1 to %d", len(key), MaxKeyBytes)
 	}
 	for i := 0; i < len(key); i++ {
 		if key[i] < '!' || key[i] > '~' {
-			return RequestID{}, quipu.Invalid("key", "contains a byte that is not visible ASCII")
+			return RequestID{}, quipu.Invalid("id", "contains a byte that is not visible ASCII")
 		}
 	}
 	return RequestID{Key: key}, nil

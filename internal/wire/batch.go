@@ -57,7 +57,7 @@ type Op struct {
 	Item        NonEmpty `json:"item,omitempty" doc:"For addItem, removeItem and hasItem."`
 	Field       NonEmpty `json:"field,omitempty" doc:"For getField, addField, setField and removeField."`
 	IfNew       bool     `json:"ifNew,omitempty" doc:"For addItem, getField and setField: fail if the member exists. Not with ifRevision."`
-	Key         *string  `json:"key,omitempty" doc:"Request ID of this write, instead of Idempotency-Key. A repeated key is a retry."`
+	ID          *string  `json:"id,omitempty" doc:"Request ID of this write, instead of Idempotency-Key. A repeated ID is a retry."`
 	IfRevision  *uint64  `json:"ifRevision,omitempty" format:"uint64" doc:"Apply only at this revision. 0 means that the name is absent."`
 	Bounds
 	Expiry
@@ -112,9 +112,9 @@ func (j *Op) Parse(headerID store.RequestID, allowHidden bool) (store.Op, error)
 	if !kind.IsRead() {
 		options.ID = headerID
 	}
-	if j.Key != nil {
+	if j.ID != nil {
 		var err error
-		if options.ID, err = store.ParseRequestID(*j.Key); err != nil {
+		if options.ID, err = store.ParseRequestID(*j.ID); err != nil {
 			return op, err
 		}
 	}

@@ -138,7 +138,7 @@ func (w Writes) appendElement(dst []byte, key string) []byte {
 	case Consumes:
 		return appendAll(dst, `{"id":"`, w.ID(), `","consume":`, consumePrefix, key, consumeSuffix, "}")
 	default:
-		return appendAll(dst, `{"op":"add","tenant":"`, w.Tenant.Name, `","name":"`, key, `","key":"`, w.ID(), `"}`)
+		return appendAll(dst, `{"op":"add","tenant":"`, w.Tenant.Name, `","name":"`, key, `","id":"`, w.ID(), `"}`)
 	}
 }
 

@@ -96,7 +96,7 @@ func (c *Client) newBatch(ops []Op, results []Result, atomic bool) (*transport.B
 	b.ProxyMayRetry = withoutID == 0 || !c.noIDs
 	switch {
 	case atomic && withoutID > 0 && withoutID < writes:
-		return nil, quipu.Invalid("key", "must be set on all writes in an atomic batch, or on none")
+		return nil, quipu.Invalid("id", "must be set on all writes in an atomic batch, or on none")
 	case atomic:
 		b.Query = url.Values{"atomic": {"true"}}
 	case writes == 0:

@@ -93,7 +93,7 @@ type opJSON struct {
 	Field       string         `json:"field,omitzero"`
 	Delta       *quipu.Decimal `json:"delta,omitzero"`
 	Value       *quipu.Decimal `json:"value,omitzero"`
-	Key         string         `json:"key,omitzero"`
+	ID          string         `json:"id,omitzero"`
 	IntegerOnly bool           `json:"integerOnly,omitzero"`
 	Lower       *quipu.Decimal `json:"lower,omitzero"`
 	Upper       *quipu.Decimal `json:"upper,omitzero"`
@@ -108,7 +108,7 @@ type opJSON struct {
 // encode returns op as JSON. It leaves validation to the server.
 func (op *Op) encode() ([]byte, error) {
 	j := opJSON{
-		Op: op.Kind, Tenant: op.Tenant, Name: op.Name, Key: op.ID, IntegerOnly: op.IntegerOnly,
+		Op: op.Kind, Tenant: op.Tenant, Name: op.Name, ID: op.ID, IntegerOnly: op.IntegerOnly,
 		Lower: op.Lower, Upper: op.Upper, TTLMs: op.TTLMs, ExpireAtMs: op.ExpireAtMs, Expiry: op.Expiry,
 		IfRevision: op.IfRevision, IfNew: op.IfNew,
 	}

@@ -176,7 +176,7 @@ func TestLoneCallIsSentAtOnce(t *testing.T) {
 func TestWaitingCallsShareRequest(t *testing.T) {
 	testSharing(t, client.Config{}, func(s *sharingTest) {
 		a, b, shared := s.sendPair()
-		ids := map[string]bool{shared.ops[0].Key: true, shared.ops[1].Key: true, shared.Header.Get("Idempotency-Key"): true}
+		ids := map[string]bool{shared.ops[0].ID: true, shared.ops[1].ID: true, shared.Header.Get("Idempotency-Key"): true}
 		if len(ids) != 3 || ids[""] || shared.URL.Query().Has("atomic") {
 			s.Errorf("got %s with the IDs %v, want three IDs in a request that is not atomic", shared.URL, ids)
 		}
@@ -298,8 +298,8 @@ func TestCancelAfterSending(t *testing.T) {
 		a.cancel()
 		err := s.expectCode(a, quipu.CodeUnknown)
 		var unknown *quipu.UnknownError
-		if !errors.As(err, &unknown) || unknown.ID != shared.ops[0].Key || !errors.Is(err, context.Canceled) {
-			s.Errorf("got %v, want context.Canceled with the ID %s", err, shared.ops[0].Key)
+		if !errors.As(err, &unknown) || unknown.ID != shared.ops[0].ID || !errors.Is(err, context.Canceled) {
+			s.Errorf("got %v, want context.Canceled with the ID %s", err, shared.ops[0].ID)
 		}
 		shared.succeed()
 		s.expectCode(b, quipu.CodeOK)

@@ -153,7 +153,7 @@ func (t *Transport) roundTrip(ctx context.Context, server, target string, r *Req
 	case !strings.HasPrefix(target, "/"): // otherwise it could change the host
 		return nil, quipu.Invalid("path", "must start with a slash")
 	case !isVisibleASCII(r.ID):
-		return nil, quipu.Invalid("key", "contains a byte that is not visible ASCII")
+		return nil, quipu.Invalid("id", "contains a byte that is not visible ASCII")
 	case ctx.Err() != nil:
 		return nil, notSent(ctx.Err())
 	}

@@ -82,7 +82,7 @@ def test_items(client: Client) -> None:
 
 def test_item_ids_match_the_other_libraries(client: Client, proxy: Proxy) -> None:
     client.add_items("s", ["😀", "\uff21", "😀"], id="abc")
-    sent = [(op["item"], op["key"]) for op in proxy.requests[0]]
+    sent = [(op["item"], op["id"]) for op in proxy.requests[0]]
     assert sent == [("\uff21", "abc"), ("😀", "ba7816bf8f01cfea414140de5dae2223/1")]
     assert client.add_items("s", ["a", "b"], id="x" * 128) == 2
 

@@ -149,7 +149,7 @@ def test_fork(client: Any, proxy: Proxy) -> None:
     assert client.add("c") == 3
     before, forked, after = proxy.client_ports
     assert before == after != forked
-    assert len({request[0]["key"][-12:] for request in proxy.requests}) == 3  # the random part
+    assert len({request[0]["id"][-12:] for request in proxy.requests}) == 3  # the random part
 
 
 def test_tls_and_token(connect: Connect, node: Node, tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:

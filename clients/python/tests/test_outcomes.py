@@ -125,7 +125,7 @@ def test_applied_write_is_kept_and_not_resent(client: Client, proxy: Proxy, outc
     first, retry = proxy.requests
     assert retry == first[1:]
     assert [part.outcome for part in caught.value.parts] == ["applied", outcome, "not_applied"]
-    assert [part.id for part in caught.value.parts] == [op["key"] for op in first]
+    assert [part.id for part in caught.value.parts] == [op["id"] for op in first]
 
 
 def test_redirect_is_not_followed(client: Client, proxy: Proxy) -> None:

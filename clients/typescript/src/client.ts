@@ -226,10 +226,10 @@ export class Client {
     return `/v1/tenants/${encodeSegment('tenant', this.tenant)}/${suffix}`;
   }
 
-  #encodeOperation({ id = newId(), key, tenant, ...operation }: Operation & wire.Op): Entry<wire.Result> {
-    refuseOptions({ key, tenant }); // the HTTP API has these fields, but here they would be overwritten
+  #encodeOperation({ id = newId(), tenant, ...operation }: Operation & wire.Op): Entry<wire.Result> {
+    refuseOptions({ tenant }); // the HTTP API has this field, but here it would be overwritten
     const writeId = READS.has(operation.op) ? undefined : checkId(id);
-    return new Entry(encodeJson({ ...operation, tenant: this.tenant, key: writeId }), writeId);
+    return new Entry(encodeJson({ ...operation, tenant: this.tenant, id: writeId }), writeId);
   }
 
   #operate(operation: Operation, { signal, timeoutMs, ...fields }: AddOptions): Promise<wire.Result> {

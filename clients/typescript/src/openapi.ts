@@ -115,8 +115,8 @@ export interface components {
             integerOnly?: boolean;
             /** @description For addItem, removeItem and hasItem. */
             item?: string;
-            /** @description Request ID of this write, instead of Idempotency-Key. A repeated key is a retry. */
-            key?: string;
+            /** @description Request ID of this write, instead of Idempotency-Key. A repeated ID is a retry. */
+            id?: string;
             /** @description Inclusive lower bound on the new value. Must not exceed upper. */
             lower?: Amount;
             /** @description Name of the counter, set or hash: 1 to 512 bytes, or a hidden name. */

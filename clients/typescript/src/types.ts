@@ -61,7 +61,7 @@ export interface ListQuotasOptions extends ListOptions {
 }
 
 /** One operation of a batch. */
-export interface Operation extends Omit<wire.Op, 'key' | 'tenant'>, Pick<WriteOptions, 'id'> {}
+export interface Operation extends Omit<wire.Op, 'id' | 'tenant'>, Pick<WriteOptions, 'id'> {}
 
 /** Adds a value to a counter, or an item to a set, and to the history of the period in which it occurred. */
 export interface UsageEvent extends Omit<wire.Event, 'id' | 'time'>, Pick<WriteOptions, 'id'> {

@@ -138,8 +138,8 @@ test('items get the same IDs as in the other libraries', async () => {
   const { quipu, requests } = connect();
   await quipu.addItems('s', ['😀', '\uffff', '😀'], { id: 'abc' }); // UTF-16 has the opposite order
   const [first, second] = JSON.parse(requests[0]?.body ?? '');
-  assert.deepEqual([first.item, first.key], ['\uffff', 'abc']);
-  assert.deepEqual([second.item, second.key], ['😀', 'ba7816bf8f01cfea414140de5dae2223/1']);
+  assert.deepEqual([first.item, first.id], ['\uffff', 'abc']);
+  assert.deepEqual([second.item, second.id], ['😀', 'ba7816bf8f01cfea414140de5dae2223/1']);
   assert.equal(await quipu.addItems('s', ['a', 'b'], { id: 'x'.repeat(128) }), 2);
 });
 

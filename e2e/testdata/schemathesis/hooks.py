@@ -10,7 +10,7 @@ INEXPRESSIBLE = [
     r"lower -?[\d.]+ is above upper",  # compares two fields
     r"If-None-Match cannot be combined with If-Match",  # relates two headers
     r"consistency is not allowed in a batch that writes or is atomic",  # relates the query to the body
-    r"key is missing: set it on all writes in an atomic batch",  # relates the query to the body
+    r"id is missing: set it on all writes in an atomic batch",  # relates the query to the body
     r"(tenant|name|item) has \d+ bytes",  # maxLength counts characters, but the limit is in bytes
     r"name is not a hidden name of at most",  # the same, for a hidden name
     r"name contains a control character",  # a hidden name without ?hidden=true: relates the query to the body

@@ -48,13 +48,13 @@ func parseBatch(ctx context.Context, gate *decodeGate, body []byte, headerID sto
 	ticket := decodeTicket{gate: gate}
 	defer ticket.release()
 	ops := make([]store.Op, 0, min(limit.BatchOps, len(body)/minOpBytes))
-	hasOwnKey := make([]bool, 0, cap(ops))
+	hasOwnID := make([]bool, 0, cap(ops))
 	err := decodeArray(body, "operations", wire.Op{Tenant: quipu.DefaultTenant}, func(i int, elem *wire.Op) error {
 		op, err := elem.Parse(headerID, allowHidden)
 		if err != nil {
 			return elementError(err, "", "operation", i)
 		}
-		ops, hasOwnKey = append(ops, op), append(hasOwnKey, elem.Key != nil)
+		ops, hasOwnID = append(ops, op), append(hasOwnID, elem.ID != nil)
 		return ticket.pace(ctx, i, &op)
 	}, rejectUnknownFields)
 	if err == nil {
@@ -66,7 +66,7 @@ func parseBatch(ctx context.Context, gate *decodeGate, body []byte, headerID sto
 	if err != nil {
 		return nil, err
 	}
-	assignHeaderOrdinals(ops, hasOwnKey, headerID)
+	assignHeaderOrdinals(ops, hasOwnID, headerID)
 	return ops, nil
 }
 
@@ -74,9 +74,9 @@ func parseBatch(ctx context.Context, gate *decodeGate, body []byte, headerID sto
 type idScope struct{ tenant, name string }
 
 // assignHeaderOrdinals numbers the writes that take their request ID from the Idempotency-Key header, so
-// that each of them is applied. A write with its own key keeps ordinal 0, so a second write with that key
-// on the same name is a retry. If such a key equals the header, the numbering on its name starts at 1.
-func assignHeaderOrdinals(ops []store.Op, hasOwnKey []bool, headerID store.RequestID) {
+// that each of them is applied. A write with its own ID keeps ordinal 0, so a second write with that ID
+// on the same name is a retry. If such an ID equals the header, the numbering on its name starts at 1.
+func assignHeaderOrdinals(ops []store.Op, hasOwnID []bool, headerID store.RequestID) {
 	if headerID.IsZero() {
 		return
 	}
@@ -85,7 +85,7 @@ func assignHeaderOrdinals(ops []store.Op, hasOwnKey []bool, headerID store.Reque
 	for i, op := range ops {
 		switch {
 		case op.ID() != headerID:
-		case hasOwnKey[i]:
+		case hasOwnID[i]:
 			zeroTaken[idScope{op.Tenant, op.Name}] = true
 		default:
 			numbered = append(numbered, op)
@@ -120,13 +120,13 @@ func keepOrderOnRetry(ops []store.Op) {
 	}
 }
 
-// checkAtomicKeys rejects an atomic batch in which only some writes have a request ID. A retry of such a
+// checkAtomicIDs rejects an atomic batch in which only some writes have a request ID. A retry of such a
 // batch could be neither replayed nor applied as a whole.
-func checkAtomicKeys(ops []store.Op) error {
+func checkAtomicIDs(ops []store.Op) error {
 	hasID := slices.ContainsFunc(ops, func(op store.Op) bool { return !op.Kind.IsRead() && !op.ID().IsZero() })
 	missing := slices.IndexFunc(ops, func(op store.Op) bool { return !op.Kind.IsRead() && op.ID().IsZero() })
 	if hasID && missing >= 0 {
-		return quipu.Invalid(fmt.Sprintf("%d/key", missing), "is missing: set it on all writes in an atomic batch, or on none")
+		return quipu.Invalid(fmt.Sprintf("%d/id", missing), "is missing: set it on all writes in an atomic batch, or on none")
 	}
 	return nil
 }
@@ -148,7 +148,7 @@ func (a batchAPI) handleBatch(w http.ResponseWriter, r *http.Request) error {
 	atomic := r.URL.Query().Get("atomic") == "true"
 	if atomic {
 		groups = []store.Group{{Count: len(ops), AllOrNothing: true}}
-		if err := checkAtomicKeys(ops); err != nil {
+		if err := checkAtomicIDs(ops); err != nil {
 			return err
 		}
 		if err := a.backend.AtomicLimits().Check(ops, groups); err != nil {

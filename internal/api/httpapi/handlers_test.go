@@ -238,7 +238,7 @@ func TestStatuses(t *testing.T) {
 
 // FuzzBatch checks that parseBatch never panics or returns an invalid operation.
 func FuzzBatch(f *testing.F) {
-	f.Add([]byte(`[{"op":"add","name":"x","delta":2,"key":"k"}]`), false)
+	f.Add([]byte(`[{"op":"add","name":"x","delta":2,"id":"k"}]`), false)
 	f.Add([]byte(`[{"op":"add","name":"\u0001x","delta":-2.5e-1,"lower":-0.5,"upper":1e3,"integerOnly":true,"expireAtMs":1}]`), true)
 	f.Fuzz(func(t *testing.T, body []byte, allowHidden bool) {
 		ops, err := parseBatch(context.Background(), newTestGate(), body, store.RequestID{}, allowHidden)

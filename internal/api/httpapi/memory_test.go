@@ -125,7 +125,7 @@ func TestErrorsDoNotEchoLargeValues(t *testing.T) {
 		{"/v1/batch", `[{"op":"LONG"}]`},
 		{"/v1/batch", `[{"LONG":1}]`},
 		{"/v1/batch", `[{"op":"add","name":"LONG"}]`},
-		{"/v1/batch", `[{"op":"add","name":"c","key":"LONG"}]`},
+		{"/v1/batch", `[{"op":"add","name":"c","id":"LONG"}]`},
 		{"/v1/batch", `[{"op":"add","name":"c","delta":LONG}]`},
 		{"/v1/batch", `[{"op":"add","name":"c","expiry":"LONG"}]`},
 		{"/v1/batch", `[{"op":"add","name":"c","overflow":"LONG"}]`},

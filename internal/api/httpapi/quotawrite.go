@@ -173,7 +173,7 @@ func (j *quotaRequestJSON) parse() (req quota.Request, err error) {
 	case j.Consume != nil && j.Reserve == nil && j.Settle == nil:
 		id, idErr := store.ParseRequestID(j.ID)
 		if idErr != nil {
-			return req, renameField(idErr, "id")
+			return req, idErr
 		}
 		action = "consume"
 		req, err = j.Consume.parse(id)

@@ -288,7 +288,7 @@ func parseRequestID(r *http.Request) (store.RequestID, error) {
 	return id, nil
 }
 
-// renameField gives a validation error another field. For example, "key is ..." becomes "Idempotency-Key is ...".
+// renameField gives a validation error another field. For example, "id is ..." becomes "Idempotency-Key is ...".
 func renameField(err error, field string) error {
 	e := store.AsError(err)
 	return &quipu.Error{Code: e.Code, Field: field, Message: field + " " + strings.TrimPrefix(e.Message, e.Field+" ")}

@@ -34,7 +34,7 @@ func TestInvalidOptionsAreRejected(t *testing.T) {
 		{"bad consistency on /items", "GET", "/items/t/count?other=1&consistency=x", "", nil, "consistency"},
 		{"two keys", "POST", c + "/add", "", []string{"Idempotency-Key", "a", "Idempotency-Key", "b"}, "Idempotency-Key"},
 		{"empty key on /items", "POST", "/items", item, []string{"Idempotency-Key", ""}, "Idempotency-Key"},
-		{"empty key in a batch", "POST", "/v1/batch", `[{"op":"add","name":"c","key":""}]`, nil, "0/key"},
+		{"empty key in a batch", "POST", "/v1/batch", `[{"op":"add","name":"c","id":""}]`, nil, "0/id"},
 		{"empty tenant in a batch", "POST", "/v1/batch", `[{"op":"add","name":"c","tenant":""}]`, nil, "0/tenant"},
 		{"both preconditions", "POST", c + "/add", "", []string{"If-Match", "*", "If-None-Match", "*"}, "If-None-Match"},
 		{"empty precondition", "POST", c + "/add", "", []string{"If-Match", ""}, "If-Match"},
@@ -56,7 +56,7 @@ func TestInvalidOptionsAreRejected(t *testing.T) {
 		{"two spellings of id", "POST", "/items", `[{"id":"a","ID":"b","tenant":"t"}]`, nil, "0/ID"},
 		{"null body on /items", "POST", "/items", `null`, nil, "body"},
 		{"atomic batch with some keys", "POST", "/v1/batch?atomic=true",
-			`[{"op":"add","name":"c","key":"k"},{"op":"get","name":"c"},{"op":"add","name":"c"}]`, nil, "2/key"},
+			`[{"op":"add","name":"c","id":"k"},{"op":"get","name":"c"},{"op":"add","name":"c"}]`, nil, "2/id"},
 		{"non-boolean atomic", "POST", "/v1/batch?atomic=1", batch, nil, "atomic"},
 		{"atomic without a value", "POST", "/v1/batch?atomic", batch, nil, "atomic"},
 		{"atomic twice", "POST", "/v1/batch?atomic=true&atomic=false", batch, nil, "atomic"},
@@ -144,7 +144,7 @@ func TestIdempotencyHeaders(t *testing.T) {
 		{"rejected operation does not use the ID", "/v1/batch", `[{"op":"add","name":"d","upper":0}]`, 200, "", false},
 		{"replay in a batch", "/v1/batch", `[{"op":"add","name":"b"}]`, 200, "true", false},
 		{"partial replay", "/v1/batch", `[{"op":"add","name":"b"},{"op":"add","name":"d"}]`, 200, "", false},
-		{"duplicate key", "/v1/batch", `[{"op":"add","name":"e"},{"op":"add","name":"e","key":"j"},{"op":"add","name":"e","key":"j"}]`,
+		{"duplicate key", "/v1/batch", `[{"op":"add","name":"e"},{"op":"add","name":"e","id":"j"},{"op":"add","name":"e","id":"j"}]`,
 			200, "", true},
 	} {
 		status, got, header := doRequest(h, "POST", row.path, row.body, "Idempotency-Key", "k")

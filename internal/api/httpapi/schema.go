@@ -126,7 +126,7 @@ func opRules() []object {
 		when("op", without(store.ArgField), forbids("field")),
 		when("op", without(store.ArgIfNew), allowsOnly("ifNew", false)),
 		object{"if": requires("ifRevision"), "then": allowsOnly("ifNew", false)},
-		when("op", opsWhere(store.Kind.IsRead), forbids("key")),
+		when("op", opsWhere(store.Kind.IsRead), forbids("id")),
 		when("op", []string{"expire"}, requiresAny("ttlMs", "expireAtMs", "expiry")),
 		when("op", []string{"expire"}, object{"properties": object{"expiry": object{"not": object{"const": "keep"}}}}),
 		when("op", without(store.ArgExpiry), forbids("ttlMs", "expireAtMs")),
@@ -196,7 +196,7 @@ func newRegistry() huma.Registry {
 	for _, k := range wire.BatchKinds {
 		op.Properties["op"].Enum = append(op.Properties["op"].Enum, k.String())
 	}
-	asRequestID(op.Properties["key"])
+	asRequestID(op.Properties["id"])
 	op.Properties["ifRevision"].Extensions = object{"maximum": uint64(math.MaxUint64)} // Schema.Maximum would round it
 	op.Extensions = object{"allOf": opRules()}
 

@@ -142,7 +142,7 @@ func routeCases() []Case {
 		get("listFields", tenantPath+"/hashes/fields/fields"+page),
 
 		post("batch", "/v1/batch?atomic=true", "[", "]", func(i int) string {
-			return fmt.Sprintf(`{"op":"add","tenant":%q,"name":%q,"key":"k","ttlMs":%s}`, Tenant, pad("c", i, mediumBytes), never)
+			return fmt.Sprintf(`{"op":"add","tenant":%q,"name":%q,"id":"k","ttlMs":%s}`, Tenant, pad("c", i, mediumBytes), never)
 		}).variant("writes"),
 		post("batch", "/v1/batch", "[", "]", func(i int) string {
 			return fmt.Sprintf(`{"op":"getField","tenant":%q,"name":%q,"field":%[2]q}`, longName(i), longName(i))

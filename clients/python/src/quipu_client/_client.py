@@ -274,7 +274,7 @@ class AsyncClient:
     async def _batch(self, ops: Iterable[Op], atomic: bool, id: str | None) -> list[Result]:
         bodies = [_wire.encode_op(op, self._tenant) for op in ops]
         _check_reads_follow_writes(bodies)
-        entries = [Entry(body.get("key"), body) for body in bodies]
+        entries = [Entry(body.get("id"), body) for body in bodies]
         target = "/v1/batch?int64=string" + ("&atomic=true" if atomic else "")
         return await self._cluster.run(Call("POST", target, entries, _wire.decode_result, id=id))
 
@@ -330,7 +330,7 @@ def _check_reads_follow_writes(ops: list[dict[str, Any]]) -> None:
     """A retry replays writes, but runs reads again. A get before a reset would then return 0, and lose the count."""
     read = set()
     for op in ops:
-        if "key" not in op:
+        if "id" not in op:
             read.add(op["name"])
         elif op["name"] in read:
             raise InvalidError(

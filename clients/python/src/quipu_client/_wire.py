@@ -60,7 +60,7 @@ def encode_op(op: Op, tenant: str) -> dict[str, Any]:
         op=op.kind,
         tenant=tenant,
         name=check_text("name", op.name),
-        key=None if op.kind in _READS else id_or_new(op.id),
+        id=None if op.kind in _READS else id_or_new(op.id),
         delta=encode_amount("delta", op.amount) if op.kind == "add" else None,
         value=encode_amount("value", op.amount) if op.kind == "set" else None,
         item=op.item,

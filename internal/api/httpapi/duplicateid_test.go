@@ -48,7 +48,7 @@ func addOp(delta int, key string) string {
 	if key == "" {
 		return fmt.Sprintf(`{"op":"add","name":"usage","delta":%d}`, delta)
 	}
-	return fmt.Sprintf(`{"op":"add","name":"usage","delta":%d,"key":%q}`, delta, key)
+	return fmt.Sprintf(`{"op":"add","name":"usage","delta":%d,"id":%q}`, delta, key)
 }
 
 const getUsage = `{"op":"get","name":"usage"}`
@@ -67,17 +67,17 @@ func TestDuplicateKeys(t *testing.T) {
 		{name: "adjacent", ops: []string{event, event}, want: "7 7r", usage: "7"},
 		{name: "not adjacent", ops: []string{event, addOp(1, "j"), getUsage, event, event}, want: "7 8 8 7r 7r", usage: "8"},
 		{name: "UUID in both cases", ops: []string{addOp(7, uuid), addOp(7, strings.ToUpper(uuid))}, want: "7 7r", usage: "7"},
-		{name: "explicit defaults", ops: []string{`{"op":"add","name":"usage","key":"k"}`,
-			`{"op":"add","tenant":"default","name":"usage","delta":1,"overflow":"reject","key":"k"}`}, want: "1 1r", usage: "1"},
+		{name: "explicit defaults", ops: []string{`{"op":"add","name":"usage","id":"k"}`,
+			`{"op":"add","tenant":"default","name":"usage","delta":1,"overflow":"reject","id":"k"}`}, want: "1 1r", usage: "1"},
 		{name: "other delta", ops: []string{event, addOp(8, "k")}, want: "7 id-reused", wantAtomic: "aborted id-reused", usage: "7"},
-		{name: "other operation", ops: []string{event, `{"op":"delete","name":"usage","key":"k"}`, event},
+		{name: "other operation", ops: []string{event, `{"op":"delete","name":"usage","id":"k"}`, event},
 			want: "7 id-reused 7r", wantAtomic: "aborted id-reused aborted", usage: "7"},
-		{name: "other item", ops: []string{`{"op":"addItem","name":"s","item":"a","key":"k"}`,
-			`{"op":"addItem","name":"s","item":"b","key":"k"}`},
+		{name: "other item", ops: []string{`{"op":"addItem","name":"s","item":"a","id":"k"}`,
+			`{"op":"addItem","name":"s","item":"b","id":"k"}`},
 			want: "1 id-reused", wantAtomic: "aborted id-reused", usage: "0"},
-		{name: "after a reset", ops: []string{event, `{"op":"reset","name":"usage","key":"j"}`, event}, want: "7 0 7r", usage: "0"},
-		{name: "other tenant and name", ops: []string{event, `{"op":"add","tenant":"t","name":"usage","delta":7,"key":"k"}`,
-			`{"op":"add","name":"other","delta":7,"key":"k"}`, event}, want: "7 7 7 7r", usage: "7"},
+		{name: "after a reset", ops: []string{event, `{"op":"reset","name":"usage","id":"j"}`, event}, want: "7 0 7r", usage: "0"},
+		{name: "other tenant and name", ops: []string{event, `{"op":"add","tenant":"t","name":"usage","delta":7,"id":"k"}`,
+			`{"op":"add","name":"other","delta":7,"id":"k"}`, event}, want: "7 7 7 7r", usage: "7"},
 		{name: "header only", headerKey: "h", ops: []string{unkeyed, unkeyed}, want: "7 14", usage: "14"},
 		{name: "header and keys", headerKey: "h", ops: []string{unkeyed, event, unkeyed, event}, want: "7 14 21 14r", usage: "21"},
 		{name: "header equals all keys", headerKey: "k", ops: []string{event, event}, want: "7 7r", usage: "7"},
