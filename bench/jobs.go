@@ -72,7 +72,8 @@ func libraryCaller(api *client.Client, w h.Writes) h.Client {
 		case h.Events:
 			h.Must(api.SendEvents(ctx, quipu.Event{ID: w.ID(), Name: h.EventName, Subject: key}))
 		case h.Consumes:
-			h.Must(api.Consume(ctx, w.ID(), quipu.Int(1), quipu.Quota{Name: key, Step: "year", Limit: limit}))
+			quotas := []quipu.Quota{{Name: key, Step: "year", Limit: limit}}
+			h.Must(api.Consume(ctx, quotas, quipu.Int(1), client.WithID(w.ID())))
 		}
 		return 1, 0, nil
 	})

@@ -175,10 +175,10 @@ func (w *agingWorkload) useQuotas() {
 	for i := range dailyQuotas {
 		name := agingSubject(w.day, i)
 		quotas := []quipu.Quota{{Name: name, Step: "month", Limit: quipu.Int(100)}, sharedQuota}
-		_, err := c.Consume(ctx, c.NewID(), quipu.Int(1), quotas...)
+		_, err := c.Consume(ctx, quotas, quipu.Int(1))
 		w.must(err)
 		for _, id := range []string{name, name + "-abandoned"} {
-			_, err = c.Reserve(ctx, id, quipu.Int(5), time.Hour, quotas...)
+			_, err = c.Reserve(ctx, quotas, quipu.Int(5), time.Hour, quipuclient.WithID(id))
 			w.must(err)
 		}
 		_, err = c.Settle(ctx, name, quipu.Int(2))
@@ -254,7 +254,7 @@ func (w *agingWorkload) administer() {
 	w.must(err)
 	_, err = trial.SendEvents(ctx, quipu.Event{Name: "calls", Subject: "visitor"})
 	w.must(err)
-	w.must(trial.DeleteTenant(ctx, c.NewID()))
+	w.must(trial.DeleteTenant(ctx))
 }
 
 // check compares the counts of every feature with the right values.

@@ -245,6 +245,10 @@ func callGoLibrary(ctx context.Context, c *quipuclient.Client, call driverCall) 
 	if parseErr != nil {
 		return nil, parseErr
 	}
+	var options []quipuclient.Option
+	if call.ID != "" {
+		options = append(options, quipuclient.WithID(call.ID))
+	}
 
 	one := func(value any, err error) ([]string, error) { return []string{fmt.Sprint(value)}, err }
 	each := func(results []quipuclient.Result, err error) ([]string, error) {
@@ -252,15 +256,11 @@ func callGoLibrary(ctx context.Context, c *quipuclient.Client, call driverCall) 
 	}
 	switch call.Method {
 	case "add":
-		return one(c.AddDecimal(ctx, call.Name, amount, quipuclient.WithID(call.ID)))
+		return one(c.AddDecimal(ctx, call.Name, amount, options...))
 	case "get":
 		return one(c.GetDecimal(ctx, call.Name))
 	case "addItem":
-		if call.ID == "" {
-			return one(c.AddItems(ctx, call.Name, call.Item))
-		}
-		r, err := c.Do(ctx, quipuclient.Op{Kind: quipuclient.KindAddItem, Name: call.Name, Member: call.Item, ID: call.ID})
-		return one(r.Value.Floor()-r.Old.Floor(), err)
+		return one(c.AddItems(ctx, call.Name, []string{call.Item}, options...))
 	case "count":
 		return one(c.Count(ctx, call.Name))
 	case "batch":
@@ -277,10 +277,11 @@ func callGoLibrary(ctx context.Context, c *quipuclient.Client, call driverCall) 
 		report, err := c.Usage(ctx, quipuclient.UsageQuery{Name: call.Name, Step: "total", By: []string{"subject"}})
 		return mapSlice(report.Rows, func(row quipu.UsageRow) string { return row.Subject }), err
 	case "consume":
-		consumption, err := c.Consume(ctx, call.ID, amount, quotas...)
+		consumption, err := c.Consume(ctx, quotas, amount, options...)
 		return mapSlice(consumption.Quotas, func(q quipu.QuotaStatus) string { return q.Used.String() }), err
 	case "reserve":
-		reservation, err := c.Reserve(ctx, call.ID, amount, time.Duration(call.TTLMs)*time.Millisecond, quota)
+		ttl := time.Duration(call.TTLMs) * time.Millisecond
+		reservation, err := c.Reserve(ctx, []quipu.Quota{quota}, amount, ttl, options...)
 		return one(reservation.ID, err)
 	case "settle":
 		reservation, err := c.Settle(ctx, call.ID, amount)

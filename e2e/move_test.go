@@ -173,9 +173,9 @@ func createStateToMove(t *testing.T, base *quipuclient.Client) (check func()) {
 	dropped, err := base.WithTenant("dropped")
 	must(dropped, err)
 	dropTenant := func() { // leaves deleted keys in the cluster that is moved next
-		must(dropped.AddItems(ctx, "set", "item"))
+		must(dropped.AddItems(ctx, "set", []string{"item"}))
 		must(dropped.SendEvents(ctx, quipu.Event{Name: "calls", ID: "dropped"}))
-		must(nil, dropped.DeleteTenant(ctx, ""))
+		must(nil, dropped.DeleteTenant(ctx))
 	}
 	dropTenant()
 
@@ -190,7 +190,7 @@ func createStateToMove(t *testing.T, base *quipuclient.Client) (check func()) {
 	credits := quipu.Quota{Name: "credits", Step: "total", Limit: quipu.Int(100)}
 	reservations := []string{c.NewID(), c.NewID()}
 	for _, id := range reservations {
-		must(c.Reserve(ctx, id, quipu.Int(10), time.Hour, credits))
+		must(c.Reserve(ctx, []quipu.Quota{credits}, quipu.Int(10), time.Hour, quipuclient.WithID(id)))
 	}
 
 	moves := int64(0)
@@ -271,7 +271,7 @@ func startMoveLoad(t *testing.T, server string) *moveLoad {
 func writeRound(ctx context.Context, c *quipuclient.Client) error {
 	_, addErr := c.Add(ctx, "rounds", 1)
 	_, eventErr := c.SendEvents(ctx, quipu.Event{Name: "events", ID: c.NewID(), Subject: "ann"})
-	_, consumeErr := c.Consume(ctx, "", quipu.Int(1), moveQuota)
+	_, consumeErr := c.Consume(ctx, []quipu.Quota{moveQuota}, quipu.Int(1))
 	return errors.Join(addErr, eventErr, consumeErr)
 }
 

@@ -105,7 +105,7 @@ func sendAlone(t *testing.T, c *quipuclient.Client, method, route, key string, b
 // useOwnQuota consumes the worker's own quota, which must count exactly once. It sometimes sets or deletes that quota.
 func (w *quotaWorker) useOwnQuota() {
 	ctx, own := w.t.Context(), quipu.Quota{Name: w.ownName, Step: "total", Limit: quipu.Int(1e9)}
-	got, err := w.client.Consume(ctx, w.client.NewID(), quipu.Int(1), own)
+	got, err := w.client.Consume(ctx, []quipu.Quota{own}, quipu.Int(1))
 	w.ownUsed++
 	if err != nil || got.Quotas[0].Used.Floor() != w.ownUsed {
 		w.t.Errorf("got %+v, %v; want %d used", got, err, w.ownUsed)
@@ -113,12 +113,12 @@ func (w *quotaWorker) useOwnQuota() {
 	switch w.rng.IntN(10) {
 	case 0:
 		w.ownUsed = w.rng.Int64N(1000)
-		if _, err := w.client.SetQuotaUsage(ctx, w.client.NewID(), own.Name, own.Step, quipu.Int(w.ownUsed), nil); err != nil {
+		if _, err := w.client.SetQuotaUsage(ctx, own.Name, own.Step, quipu.Int(w.ownUsed), nil); err != nil {
 			w.t.Error(err)
 		}
 	case 1:
 		w.ownUsed = 0
-		if existed, err := w.client.DeleteQuota(ctx, w.client.NewID(), own.Name, own.Step); err != nil || !existed {
+		if existed, err := w.client.DeleteQuota(ctx, own.Name, own.Step); err != nil || !existed {
 			w.t.Errorf("delete %s: got %t, %v", own.Name, existed, err)
 		}
 	}
@@ -137,11 +137,11 @@ func (w *quotaWorker) admit() *quotaAdmission {
 	consumes := w.rng.IntN(3) == 0
 	switch {
 	case consumes && w.batched:
-		consumed, err = w.client.Consume(ctx, id, unused, a.limits...)
+		consumed, err = w.client.Consume(ctx, a.limits, unused, quipuclient.WithID(id))
 	case consumes:
 		err = sendAlone(w.t, w.client, http.MethodPost, "consume", id, map[string]any{"quotas": a.limits}, &consumed)
 	case w.batched:
-		r, err = w.client.Reserve(ctx, id, unused, time.Millisecond, a.limits...)
+		r, err = w.client.Reserve(ctx, a.limits, unused, time.Millisecond, quipuclient.WithID(id))
 	default:
 		err = sendAlone(w.t, w.client, http.MethodPut, "reservations/"+id, "", map[string]any{"quotas": a.limits, "ttlMs": 1}, &r)
 	}
@@ -315,14 +315,15 @@ func TestQuotasSurviveRestore(t *testing.T) {
 	q, id := quipu.Quota{Name: "api", Step: "minute", Limit: quipu.Int(10)}, "order-17"
 	amount := quipu.NewDecimal(7, quipu.FractionScale/4)
 	credits := quipu.Quota{Name: "credits", Step: "total", Limit: quipu.Int(900), Amount: new(quipu.Int(100))}
+	quotas := []quipu.Quota{q, credits}
 	send := func(n *server) (quipu.Consumption, quipu.Reservation) {
 		t.Helper()
 		c := newQuotaClient(t, n)
-		_, deleteErr := c.DeleteQuota(t.Context(), "delete", "credits", "total")
-		consumed, consumeErr := c.Consume(t.Context(), id, amount, q, credits)
-		_, setErr := c.SetQuotaUsage(t.Context(), "set", "credits", "total", quipu.Int(5), nil)
+		_, deleteErr := c.DeleteQuota(t.Context(), "credits", "total", quipuclient.WithID("delete"))
+		consumed, consumeErr := c.Consume(t.Context(), quotas, amount, quipuclient.WithID(id))
+		_, setErr := c.SetQuotaUsage(t.Context(), "credits", "total", quipu.Int(5), nil, quipuclient.WithID("set"))
 		aloneErr := sendAlone(t, c, http.MethodPost, "consume", "alone", map[string]any{"quotas": []quipu.Quota{credits}}, nil)
-		reserved, reserveErr := c.Reserve(t.Context(), "call-18", quipu.Int(2), time.Hour, q, credits)
+		reserved, reserveErr := c.Reserve(t.Context(), quotas, quipu.Int(2), time.Hour, quipuclient.WithID("call-18"))
 		if err := errors.Join(deleteErr, consumeErr, setErr, aloneErr, reserveErr); err != nil {
 			t.Fatal(err)
 		}

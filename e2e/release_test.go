@@ -105,7 +105,8 @@ func writeReleaseTenant(t *testing.T, s *server, tenant string) {
 	s.mustRun("add", "hits", "5", "--tenant", tenant, "--request-id", "order-17", "--ttl", "24h")
 	_, zoneErr := c.SetTimeZone(t.Context(), usageZone)
 	_, eventErr := c.SendEvents(t.Context(), quipu.Event{ID: "1", Time: releaseTime, Name: "calls", Subject: "ann"})
-	_, quotaErr := c.Reserve(t.Context(), "job-1", quipu.Int(7), time.Hour, releaseQuota)
+	quotas := []quipu.Quota{releaseQuota}
+	_, quotaErr := c.Reserve(t.Context(), quotas, quipu.Int(7), time.Hour, quipuclient.WithID("job-1"))
 	if err := errors.Join(zoneErr, eventErr, quotaErr); err != nil {
 		t.Fatal(err)
 	}

@@ -465,11 +465,11 @@ func (c *soakClient) fillAndDropSets() error {
 		c.lists.Add(1)
 
 		if round%4 == 3 {
-			if err := client.DeleteTenant(ctx, client.NewID()); err != nil {
+			if err := client.DeleteTenant(ctx); err != nil {
 				return fmt.Errorf("delete the tenant: %w", err)
 			}
-		} else if size, err := client.Delete(ctx, set); err != nil || size != soakSetItems {
-			return fmt.Errorf("delete the set: got %d, %v; want %d", size, err, soakSetItems)
+		} else if existed, err := client.Delete(ctx, set); err != nil || !existed {
+			return fmt.Errorf("delete the set: got %v, %v; want true", existed, err)
 		}
 		c.setsDropped.Add(1)
 	}

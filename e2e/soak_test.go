@@ -17,6 +17,7 @@ import (
 
 	gocql "github.com/apache/cassandra-gocql-driver/v2"
 
+	quipuclient "github.com/quipudb/quipu/clients/go/client"
 	"github.com/quipudb/quipu/internal/tablestore/cassandra/cassandratest"
 	"github.com/quipudb/quipu/internal/testutil/poll"
 	"github.com/quipudb/quipu/internal/testutil/testserver"
@@ -319,7 +320,8 @@ func (s *soak) checkTenants(prefix string) {
 
 // checkBlobsDeleted deletes the events, and waits until the blobs hold little more than the permanent counters.
 func (s *soak) checkBlobsDeleted() {
-	if err := s.load.via(0, soakEventTenant).DeleteTenant(s.t.Context(), newOpaqueKey()); err != nil {
+	id := quipuclient.WithID(newOpaqueKey())
+	if err := s.load.via(0, soakEventTenant).DeleteTenant(s.t.Context(), id); err != nil {
 		s.t.Fatal(err)
 	}
 	const forgetTime = 2 * time.Minute // an idle shard forgets request IDs at its clock ticks, which are a minute apart

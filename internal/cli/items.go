@@ -41,7 +41,7 @@ func (c *itemsAddCmd) Run(ctx context.Context, cl *client.Client) error {
 	if err := c.checkNames(c.Items...); err != nil {
 		return err
 	}
-	n, err := cl.AddItems(ctx, c.Set, c.Items...)
+	n, err := cl.AddItems(ctx, c.Set, c.Items)
 	return c.reportCount("added", int64(n), err)
 }
 
@@ -54,7 +54,7 @@ func (c *itemsRemoveCmd) Run(ctx context.Context, cl *client.Client) error {
 	if err := c.checkNames(c.Items...); err != nil {
 		return err
 	}
-	n, err := cl.RemoveItems(ctx, c.Set, c.Items...)
+	n, err := cl.RemoveItems(ctx, c.Set, c.Items)
 	return c.reportCount("removed", int64(n), err)
 }
 
@@ -76,7 +76,7 @@ func (c *itemsListCmd) Run(ctx context.Context, cl *client.Client) error {
 
 // reportCount prints the number that a client call returned, or returns the call's error.
 func (f *itemSetFlags) reportCount(jsonKey string, n int64, err error) error {
-	if _, partial := errors.AsType[*client.BatchError](err); partial || errors.Is(err, quipu.ErrUnknown) {
+	if errors.Is(err, quipu.ErrUnknown) {
 		return fmt.Errorf("%w\nthis command is idempotent, so it is safe to run it again", err)
 	} else if err != nil {
 		return err

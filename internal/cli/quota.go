@@ -79,7 +79,7 @@ type quotaConsumeCmd struct {
 
 func (c *quotaConsumeCmd) Run(ctx context.Context, cl *client.Client) error {
 	id := c.requestID(cl)
-	result, err := cl.Consume(ctx, id, c.Amount, c.quota())
+	result, err := cl.Consume(ctx, []quipu.Quota{c.quota()}, c.Amount, client.WithID(id))
 	if err != nil {
 		return c.explainDenial(withRetryHint(err, id))
 	}
@@ -97,7 +97,7 @@ func (c *quotaReserveCmd) Run(ctx context.Context, cl *client.Client) error {
 	if err := checkTTL(c.TTL); err != nil {
 		return err
 	}
-	r, err := cl.Reserve(ctx, c.ID, c.Amount, c.TTL, c.quota())
+	r, err := cl.Reserve(ctx, []quipu.Quota{c.quota()}, c.Amount, c.TTL, client.WithID(c.ID))
 	if err != nil {
 		return c.explainDenial(err)
 	}
@@ -184,7 +184,7 @@ type quotaSetCmd struct {
 
 func (c *quotaSetCmd) Run(ctx context.Context, cl *client.Client) error {
 	id := c.requestID(cl)
-	status, err := cl.SetQuotaUsage(ctx, id, c.Name, c.Step, c.Used, c.IfUsed)
+	status, err := cl.SetQuotaUsage(ctx, c.Name, c.Step, c.Used, c.IfUsed, client.WithID(id))
 	if err != nil {
 		return withRetryHint(err, id)
 	}
@@ -202,7 +202,7 @@ func (c *quotaDeleteCmd) Run(ctx context.Context, cl *client.Client) error {
 		return err
 	}
 	id := c.requestID(cl)
-	existed, err := cl.DeleteQuota(ctx, id, c.Name, c.Step)
+	existed, err := cl.DeleteQuota(ctx, c.Name, c.Step, client.WithID(id))
 	if err != nil {
 		return withRetryHint(err, id)
 	}

@@ -68,7 +68,7 @@ func (c *tenantDeleteCmd) Run(ctx context.Context, cl *client.Client) error {
 		return err
 	}
 	id := c.requestID(cl)
-	if err := cl.DeleteTenant(ctx, id); err != nil {
+	if err := cl.DeleteTenant(ctx, client.WithID(id)); err != nil {
 		return withRetryHint(err, id)
 	}
 	return printOne(c.JSON, map[string]string{"deleted": c.Name}, "deleted tenant "+c.Name)

@@ -16,10 +16,7 @@ import (
 const MaxBatchOps = 10_000
 
 // Do runs one operation. The error is also in the result.
-func (c *Client) Do(ctx context.Context, op Op, options ...Option) (Result, error) {
-	for _, option := range options {
-		option(&op)
-	}
+func (c *Client) Do(ctx context.Context, op Op) (Result, error) {
 	results, err := c.Batch(ctx, []Op{op})
 	return results[0], err
 }

@@ -122,9 +122,14 @@ func (c *Client) WithStale(maxAge time.Duration) *Client {
 func (c *Client) CloseIdle() { c.transport.CloseIdle() }
 
 // DeleteTenant deletes all data of the client's tenant, including its usage history and quotas. The request ID keeps a retry
-// from deleting data written after the first attempt. If it is empty, the client generates one.
-func (c *Client) DeleteTenant(ctx context.Context, id string) error {
-	return c.do(ctx, transport.Request{Method: http.MethodDelete, Path: c.tenantPath(), ID: c.idOrNew(id)}, nil, nil, "replayed")
+// from deleting data written after the first attempt.
+func (c *Client) DeleteTenant(ctx context.Context, options ...Option) error {
+	id, err := c.writeID(options)
+	if err != nil {
+		return err
+	}
+	r := transport.Request{Method: http.MethodDelete, Path: c.tenantPath(), ID: id}
+	return c.do(ctx, r, nil, nil, "replayed")
 }
 
 // Ready returns nil once a server reports that it is ready. It retries like any other call.

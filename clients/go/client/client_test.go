@@ -81,6 +81,30 @@ func TestValidation(t *testing.T) {
 	}
 }
 
+func TestEmptyID(t *testing.T) {
+	ctx, c, id, one := t.Context(), newUnusedClient(t), client.WithID(""), quipu.Int(1)
+	for i, err := range []error{
+		errorOf(c.Add(ctx, "n", 1, id)),
+		errorOf(c.Set(ctx, "n", 1, id)),
+		errorOf(c.Reset(ctx, "n", id)),
+		errorOf(c.Delete(ctx, "n", id)),
+		errorOf(c.AddItems(ctx, "n", []string{"x"}, id)),
+		errorOf(c.RemoveItems(ctx, "n", []string{"x"}, id)),
+		errorOf(c.Consume(ctx, nil, one, id)),
+		errorOf(c.Reserve(ctx, nil, one, 0, id)),
+		errorOf(c.Settle(ctx, "", one)),
+		errorOf(c.SetQuotaUsage(ctx, "n", "day", one, nil, id)),
+		errorOf(c.DeleteQuota(ctx, "n", "day", id)),
+		c.DeleteTenant(ctx, id),
+	} {
+		if !errors.Is(err, quipu.ErrInvalid) {
+			t.Errorf("write %d: got %v, want ErrInvalid", i, err)
+		}
+	}
+}
+
+func errorOf(_ any, err error) error { return err }
+
 // TestServerAddresses checks that New accepts URLs and host:port, and explains invalid addresses.
 func TestServerAddresses(t *testing.T) {
 	for address, want := range map[string]string{
@@ -205,8 +229,8 @@ func TestInvalidUTF8(t *testing.T) {
 	for _, e := range []quipu.Event{{ID: bad}, {Name: bad}, {Subject: bad}, {Item: bad}, {Labels: map[string]string{"a": bad}}} {
 		expectInvalid(c.SendEvents(ctx, e))
 	}
-	expectInvalid(c.Consume(ctx, "", one, quipu.Quota{Name: bad}))
-	expectInvalid(c.Reserve(ctx, "", one, 0, quipu.Quota{Name: bad}))
+	expectInvalid(c.Consume(ctx, []quipu.Quota{{Name: bad}}, one))
+	expectInvalid(c.Reserve(ctx, []quipu.Quota{{Name: bad}}, one, 0))
 	expectInvalid(c.Settle(ctx, bad, one))
 	expectInvalid(c.Settle(ctx, "r", one, quipu.QuotaAmount{Name: bad}))
 }
@@ -228,7 +252,7 @@ func TestForeignSuccess(t *testing.T) {
 					t.Errorf("%q, read %d: got %v, want ErrNotReady", body, i, err)
 				}
 			}
-			for i, err := range []error{c.DeleteTenant(ctx, ""), c.EraseSubject(ctx, "ann")} {
+			for i, err := range []error{c.DeleteTenant(ctx), c.EraseSubject(ctx, "ann")} {
 				if !errors.Is(err, quipu.ErrUnknown) {
 					t.Errorf("%q, write %d: got %v, want ErrUnknown", body, i, err)
 				}

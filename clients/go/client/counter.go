@@ -9,51 +9,56 @@ import (
 // Add adds delta to a counter and returns the new value. A new counter starts at 0. If the counter has a
 // fraction, Add changes nothing and returns [quipu.ErrNotInteger].
 func (c *Client) Add(ctx context.Context, name string, delta int64, options ...Option) (int64, error) {
-	r, err := c.Do(ctx, Op{Kind: KindAdd, Name: name, Value: quipu.Int(delta), IntegerOnly: true}, options...)
+	r, err := c.write(ctx, Op{Kind: KindAdd, Name: name, Value: quipu.Int(delta), IntegerOnly: true}, options)
 	return toInteger(r.Value, err)
 }
 
 // AddDecimal is like [Client.Add] for any counter.
 func (c *Client) AddDecimal(ctx context.Context, name string, delta quipu.Decimal, options ...Option) (quipu.Decimal, error) {
-	r, err := c.Do(ctx, Op{Kind: KindAdd, Name: name, Value: delta}, options...)
+	r, err := c.write(ctx, Op{Kind: KindAdd, Name: name, Value: delta}, options)
 	return r.Value, err
 }
 
-// Set sets a counter to value, creating the counter if necessary.
-func (c *Client) Set(ctx context.Context, name string, value int64, options ...Option) error {
+// Set sets a counter to value, creating the counter if necessary. It returns the previous value,
+// which may have a fraction.
+func (c *Client) Set(ctx context.Context, name string, value int64, options ...Option) (quipu.Decimal, error) {
 	return c.SetDecimal(ctx, name, quipu.Int(value), options...)
 }
 
 // SetDecimal is like [Client.Set] for a value that may have a fraction.
-func (c *Client) SetDecimal(ctx context.Context, name string, value quipu.Decimal, options ...Option) error {
-	_, err := c.Do(ctx, Op{Kind: KindSet, Name: name, Value: value}, options...)
-	return err
+func (c *Client) SetDecimal(
+	ctx context.Context, name string, value quipu.Decimal, options ...Option,
+) (quipu.Decimal, error) {
+	r, err := c.write(ctx, Op{Kind: KindSet, Name: name, Value: value}, options)
+	return r.Old, err
 }
 
 // Reset sets a counter to 0 and returns its previous value. If the counter has a fraction, Reset changes
 // nothing and returns [quipu.ErrNotInteger].
 func (c *Client) Reset(ctx context.Context, name string, options ...Option) (int64, error) {
-	r, err := c.Do(ctx, Op{Kind: KindReset, Name: name, IntegerOnly: true}, options...)
+	r, err := c.write(ctx, Op{Kind: KindReset, Name: name, IntegerOnly: true}, options)
 	return toInteger(r.Old, err)
 }
 
 // ResetDecimal is like [Client.Reset] for any counter.
 func (c *Client) ResetDecimal(ctx context.Context, name string, options ...Option) (quipu.Decimal, error) {
-	r, err := c.Do(ctx, Op{Kind: KindReset, Name: name}, options...)
+	r, err := c.write(ctx, Op{Kind: KindReset, Name: name}, options)
 	return r.Old, err
 }
 
-// Delete deletes a counter, item set or hash and returns its last value or size. It returns 0 if the
-// name does not exist. If the counter has a fraction, Delete changes nothing and returns [quipu.ErrNotInteger].
-func (c *Client) Delete(ctx context.Context, name string, options ...Option) (int64, error) {
-	r, err := c.Do(ctx, Op{Kind: KindDelete, Name: name, IntegerOnly: true}, options...)
-	return toInteger(r.Old, err)
+// Delete deletes a counter, item set or hash, and reports whether it existed.
+func (c *Client) Delete(ctx context.Context, name string, options ...Option) (bool, error) {
+	r, err := c.write(ctx, Op{Kind: KindDelete, Name: name}, options)
+	return r.Existed, err
 }
 
-// DeleteDecimal is like [Client.Delete] for any name.
-func (c *Client) DeleteDecimal(ctx context.Context, name string, options ...Option) (quipu.Decimal, error) {
-	r, err := c.Do(ctx, Op{Kind: KindDelete, Name: name}, options...)
-	return r.Old, err
+func (c *Client) write(ctx context.Context, op Op, options []Option) (Result, error) {
+	id, err := callerID(options)
+	if err != nil {
+		return Result{}, err
+	}
+	op.ID = id
+	return c.Do(ctx, op)
 }
 
 // Get returns a counter's value, or 0 if the counter does not exist. If the counter has a fraction, Get

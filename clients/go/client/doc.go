@@ -26,6 +26,4 @@
 // Use one Client for the whole program. A lone call is sent at once, but concurrent writes, events and quota calls of one
 // tenant share requests. Each keeps its own ID, deadline and outcome. A shared request does not carry the values of its
 // callers' contexts.
-//
-// To count without waiting for a server, use a [Buffer]. Its increments are not durable until they are flushed.
 package client

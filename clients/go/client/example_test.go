@@ -81,7 +81,7 @@ func ExampleClient_Consume() {
 	user := quipu.Quota{Name: "exports/alice", Step: "day", Limit: quipu.Int(100)}
 	org := quipu.Quota{Name: "exports/acme", Step: "month", Limit: quipu.Int(120), StartDate: "2026-01-15"}
 	for _, units := range []int64{60, 110} {
-		result, err := c.Consume(context.Background(), c.NewID(), quipu.Int(units), user, org)
+		result, err := c.Consume(context.Background(), []quipu.Quota{user, org}, quipu.Int(units))
 		var denial *client.QuotaError
 		if errors.As(err, &denial) {
 			fmt.Printf("%s denied %d\n", denial.Status.Name, units)
@@ -99,16 +99,16 @@ func ExampleClient_Consume() {
 // The cost of a call is known only afterward, so the caller reserves an estimate and then settles the real amount.
 func ExampleClient_Reserve() {
 	c := exampleClient()
-	ctx, id := context.Background(), c.NewID()
+	ctx := context.Background()
 	quota := quipu.Quota{Name: "tokens/alice", Step: "month", Limit: quipu.Int(10_000)}
-	r, err := c.Reserve(ctx, id, quipu.Int(4000), time.Minute, quota)
+	r, err := c.Reserve(ctx, []quipu.Quota{quota}, quipu.Int(4000), time.Minute)
 	if err != nil {
 		log.Fatal(err)
 	}
 	fmt.Printf("%s, %v remaining\n", r.State, r.Quotas[0].Remaining)
 
 	// The call took 1,250 tokens. If it had failed, the amount 0 would cancel the reservation.
-	if r, err = c.Settle(ctx, id, quipu.Int(1250)); err != nil {
+	if r, err = c.Settle(ctx, r.ID, quipu.Int(1250)); err != nil {
 		log.Fatal(err)
 	}
 	fmt.Printf("%s, %v remaining\n", r.State, r.Quotas[0].Remaining)
@@ -128,36 +128,11 @@ func ExampleClient_CheckQuota() {
 	// Prints: 5 remaining until 00:00
 }
 
-// A buffer counts without waiting for the server. Its increments are not durable until a flush has succeeded.
-func ExampleBuffer() {
-	c := exampleClient()
-	buffer := c.NewBuffer(client.BufferConfig{OnError: func(err error) { log.Print(err) }})
-	requests, err := buffer.Counter("requests_total", map[string]string{"job": "web", "code": "200"})
-	if err != nil {
-		log.Fatal(err)
-	}
-	for range 1000 {
-		if err := requests.Inc(); err != nil {
-			log.Fatal(err)
-		}
-	}
-	ctx := context.Background()
-	if err := buffer.Close(ctx); err != nil {
-		log.Fatal(err)
-	}
-	total, err := c.Get(ctx, requests.Name())
-	if err != nil {
-		log.Fatal(err)
-	}
-	fmt.Println(requests.Name(), total)
-	// Prints: requests_total{code="200",job="web"} 1000
-}
-
 // The second sale would make the stock negative, so neither of its operations is applied.
 func ExampleClient_Atomic() {
 	c := exampleClient()
 	ctx := context.Background()
-	if err := c.Set(ctx, "stock", 5); err != nil {
+	if _, err := c.Set(ctx, "stock", 5); err != nil {
 		log.Fatal(err)
 	}
 	zero := quipu.Int(0)
@@ -188,7 +163,7 @@ func ExampleClient_Atomic() {
 func ExampleClient_AddItems() {
 	c := exampleClient()
 	ctx := context.Background()
-	if _, err := c.AddItems(ctx, "visitors", "alice", "bob", "alice"); err != nil {
+	if _, err := c.AddItems(ctx, "visitors", []string{"alice", "bob", "alice"}); err != nil {
 		log.Fatal(err)
 	}
 	count, err := c.Count(ctx, "visitors")

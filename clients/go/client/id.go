@@ -4,6 +4,8 @@ import (
 	"crypto/rand"
 	"encoding/binary"
 	"encoding/hex"
+
+	"github.com/quipudb/quipu/clients/go/quipu"
 )
 
 // NewID returns a new request ID, which is a UUIDv7 (RFC 9562). Save it to retry a write across several calls, for example
@@ -18,17 +20,44 @@ func (c *Client) NewID() string {
 	return s[:8] + "-" + s[8:12] + "-" + s[12:16] + "-" + s[16:20] + "-" + s[20:]
 }
 
+// Option changes a write such as [Client.Add]. An [Op] or an event has its own fields instead.
+type Option func(*writeOptions)
+
+type writeOptions struct{ id *string }
+
+// WithID gives a write the caller's ID instead of a generated one. See Op.ID. An empty ID makes the
+// write fail with [quipu.ErrInvalid], because repeating that write would count twice.
+func WithID(id string) Option {
+	return func(o *writeOptions) { o.id = &id }
+}
+
+// callerID returns the ID that options supply, or "".
+func callerID(options []Option) (string, error) {
+	var o writeOptions
+	for _, option := range options {
+		option(&o)
+	}
+	if o.id == nil {
+		return "", nil
+	}
+	if *o.id == "" {
+		return "", quipu.Invalid("id", "is empty")
+	}
+	return *o.id, nil
+}
+
+// writeID returns the ID that options supply, or a new one.
+func (c *Client) writeID(options []Option) (string, error) {
+	id, err := callerID(options)
+	if err != nil {
+		return "", err
+	}
+	return c.idOrNew(id), nil
+}
+
 func (c *Client) idOrNew(id string) string {
 	if id == "" {
 		return c.NewID()
 	}
 	return id
-}
-
-// Option changes a write such as [Client.Add].
-type Option func(*Op)
-
-// WithID gives a write the caller's request ID. See Op.ID.
-func WithID(id string) Option {
-	return func(op *Op) { op.ID = id }
 }

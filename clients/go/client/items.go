@@ -2,55 +2,67 @@ package client
 
 import (
 	"context"
+	"crypto/sha256"
+	"errors"
+	"fmt"
 	"slices"
 
 	"github.com/quipudb/quipu/clients/go/quipu"
 )
 
-// AddItems limits each batch to about itemBatchBytes so that it fits in a 4 MiB log entry.
-// itemOverhead estimates the encoded size of an operation, excluding its strings.
-const (
-	itemBatchBytes = 3 << 20
-	itemOverhead   = 128
-)
-
-// AddItems adds items to a set and returns how many were new. It splits large inputs into several batches, each with its own
-// timeout. After a [*BatchError], some items may have been added; adding them again is harmless. To supply request
-// IDs, or to add all items or none, use [Client.Atomic].
-func (c *Client) AddItems(ctx context.Context, set string, items ...string) (int, error) {
-	return c.updateItems(ctx, KindAddItem, set, items)
+// AddItems adds items to a set, and returns how many were new. It adds all of them or none, and has
+// the size limits of [Client.Atomic]. A retry with the same ID may list the items in any order.
+func (c *Client) AddItems(ctx context.Context, set string, items []string, options ...Option) (int, error) {
+	return c.updateItems(ctx, KindAddItem, set, items, options)
 }
 
 // RemoveItems is like [Client.AddItems], but removes items and returns how many were present.
-func (c *Client) RemoveItems(ctx context.Context, set string, items ...string) (int, error) {
-	return c.updateItems(ctx, KindRemoveItem, set, items)
+func (c *Client) RemoveItems(ctx context.Context, set string, items []string, options ...Option) (int, error) {
+	return c.updateItems(ctx, KindRemoveItem, set, items, options)
 }
 
 // updateItems applies one operation of the given kind per item, and returns how many changed the set.
-func (c *Client) updateItems(ctx context.Context, kind Kind, set string, items []string) (changed int, err error) {
-	errs := make([]error, 0, len(items))
-	for len(items) > 0 && err == nil {
-		var ops []Op
-		for size := 0; len(items) > 0 && len(ops) < MaxBatchOps && size < itemBatchBytes; items = items[1:] {
-			ops = append(ops, Op{Kind: kind, Name: set, Member: items[0]})
-			size += itemOverhead + len(c.tenant) + len(set) + len(items[0])
+func (c *Client) updateItems(
+	ctx context.Context, kind Kind, set string, items []string, options []Option,
+) (changed int, err error) {
+	id, err := callerID(options)
+	if err != nil {
+		return 0, err
+	}
+	if !c.noIDs {
+		id = c.idOrNew(id)
+	}
+	results, err := c.Atomic(ctx, itemOps(kind, set, items, id))
+	for _, r := range results {
+		var unknown *quipu.UnknownError
+		if errors.As(r.Err, &unknown) { // to the caller, this is one write with one ID
+			return 0, &quipu.UnknownError{ID: id, Cause: unknown.Cause}
 		}
-		var results []Result
-		results, err = c.Batch(ctx, ops)
-		for _, r := range results {
-			errs = append(errs, r.Err)
-			if r.Err == nil && r.Value != r.Old {
-				changed++
-			}
+		if r.Value != r.Old {
+			changed++
 		}
 	}
-	for range items {
-		errs = append(errs, errSkipped)
+	if err != nil {
+		return 0, err
 	}
-	return changed, callError(errs, slices.Contains(errs, nil))
+	return changed, nil
 }
 
-var errSkipped = &quipu.Error{Code: quipu.CodeAborted, Message: "not sent, because an earlier item failed"}
+// itemOps returns one operation for each distinct item. Unless id is empty, each gets an ID that
+// does not depend on the order of items. The first keeps id, so that the server rejects the batch
+// if that is an expired UUIDv7. The libraries of all languages must derive the same IDs.
+func itemOps(kind Kind, set string, items []string, id string) []Op {
+	items = slices.Compact(slices.Sorted(slices.Values(items)))
+	digest := sha256.Sum256([]byte(id))
+	ops := make([]Op, len(items))
+	for i, item := range items {
+		ops[i] = Op{Kind: kind, Name: set, Member: item, ID: id}
+		if id != "" && i > 0 {
+			ops[i].ID = fmt.Sprintf("%x/%d", digest[:16], i)
+		}
+	}
+	return ops
+}
 
 // HasItem reports whether a set contains an item.
 func (c *Client) HasItem(ctx context.Context, set, item string) (bool, error) {

@@ -111,9 +111,6 @@ func TestMixedOutcomes(t *testing.T) {
 // them has an unknown outcome.
 func TestUnknownTakesPriority(t *testing.T) {
 	c := newClient(t, client.Config{NoIDs: true, Servers: []string{serveScript(t, "ok deadline unknown")}})
-	if n, err := c.AddItems(t.Context(), "s", "x", "y", "z"); n != 1 || !errors.Is(err, quipu.ErrUnknown) {
-		t.Errorf("AddItems: got %d, %v; want 1 and ErrUnknown", n, err)
-	}
 	ops := slices.Repeat([]client.Op{{Kind: client.KindAddItem, Name: "s", Member: "x"}}, 3)
 	if _, err := c.Atomic(t.Context(), ops); !errors.Is(err, quipu.ErrUnknown) {
 		t.Errorf("Atomic: got %v, want ErrUnknown", err)

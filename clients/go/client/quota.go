@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"encoding/json"
+	"errors"
 	"iter"
 	"net/http"
 	"net/url"
@@ -98,8 +99,13 @@ func (r *quotaResult) decode(payload []byte) error {
 	return err
 }
 
-func (c *Client) writeQuotas(ctx context.Context, r quotaRequest) (quotaResult, error) {
+func (c *Client) writeQuotas(ctx context.Context, r quotaRequest, options ...Option) (quotaResult, error) {
 	var result quotaResult
+	id, err := c.writeID(options)
+	if err != nil {
+		return result, err
+	}
+	r.ID = id
 	body, err := encode(r, r.texts()...)
 	if err != nil {
 		return result, err
@@ -113,23 +119,25 @@ func (c *Client) writeQuotas(ctx context.Context, r quotaRequest) (quotaResult, 
 // Consume uses an amount of each quota. If it exceeds the remainder of any, Consume changes nothing, and returns
 // a [*QuotaError]. The amount 0 is always admitted.
 //
-// Calls with the same id count once, even in different periods. If id is empty, the client generates one.
-func (c *Client) Consume(ctx context.Context, id string, amount quipu.Decimal, quotas ...quipu.Quota) (quipu.Consumption, error) {
-	r, err := c.writeQuotas(ctx, quotaRequest{ID: c.idOrNew(id), Consume: newAdmission(amount, 0, quotas)})
+// Calls with the same ID count once, even in different periods.
+func (c *Client) Consume(
+	ctx context.Context, quotas []quipu.Quota, amount quipu.Decimal, options ...Option,
+) (quipu.Consumption, error) {
+	r, err := c.writeQuotas(ctx, quotaRequest{Consume: newAdmission(amount, 0, quotas)}, options...)
 	return r.Consumption, err
 }
 
 // Reserve holds an amount of each quota, until [Client.Settle] or for ttl. A zero ttl selects the server's
-// default. Reserve is denied like [Client.Consume]. The id must be unique in the tenant. If it is empty, the client
-// generates one.
+// default. Reserve is denied like [Client.Consume]. The call's ID names the reservation, and must be
+// unique in the tenant.
 //
-// A retry with the same id succeeds only while the reservation is open. Later, Reserve returns the reservation together
+// A retry with the same ID succeeds only while the reservation is open. Later, Reserve returns the reservation together
 // with an error that matches [quipu.ErrReservationClosed]. A reservation cannot be changed or extended:
 // with other amounts, other quotas or another ttl, the error matches [quipu.ErrIDReused].
 func (c *Client) Reserve(
-	ctx context.Context, id string, amount quipu.Decimal, ttl time.Duration, quotas ...quipu.Quota,
+	ctx context.Context, quotas []quipu.Quota, amount quipu.Decimal, ttl time.Duration, options ...Option,
 ) (quipu.Reservation, error) {
-	r, err := c.writeQuotas(ctx, quotaRequest{ID: c.idOrNew(id), Reserve: newAdmission(amount, ttl, quotas)})
+	r, err := c.writeQuotas(ctx, quotaRequest{Reserve: newAdmission(amount, ttl, quotas)}, options...)
 	return r.Reservation, err
 }
 
@@ -142,47 +150,51 @@ func (c *Client) Reserve(
 // A retry changes nothing. If the reservation was settled with another amount, Settle returns it together with an error that
 // matches [quipu.ErrReservationClosed]. For an unknown or forgotten id, the error matches [quipu.ErrNoReservation].
 func (c *Client) Settle(ctx context.Context, id string, amount quipu.Decimal, quotas ...quipu.QuotaAmount) (quipu.Reservation, error) {
-	r, err := c.writeQuotas(ctx, quotaRequest{ID: id, Settle: &settlement{quotas, amount}})
+	r, err := c.writeQuotas(ctx, quotaRequest{Settle: &settlement{quotas, amount}}, WithID(id))
 	return r.Reservation, err
 }
 
 // SetQuotaUsage sets the usage of a quota's current period, and leaves its reservations open. It needs an admin token. Unless
-// [Client.Quotas] lists the quota, the error matches [quipu.ErrNoQuota]. id is as for [Client.Consume].
+// [Client.Quotas] lists the quota, the error matches [quipu.ErrNoQuota].
 //
 // If ifUsed is not nil and the usage has another value, nothing changes and the error matches [quipu.ErrPrecondition].
 func (c *Client) SetQuotaUsage(
-	ctx context.Context, id, name, step string, used quipu.Decimal, ifUsed *quipu.Decimal,
+	ctx context.Context, name, step string, used quipu.Decimal, ifUsed *quipu.Decimal, options ...Option,
 ) (quipu.QuotaStatus, error) {
 	var status quipu.QuotaStatus
 	fields := map[string]any{"used": used}
 	if ifUsed != nil {
 		fields["ifUsed"] = *ifUsed
 	}
-	err := c.correctQuota(ctx, http.MethodPut, id, quipu.Quota{Name: name, Step: step}, fields, &status, "used")
+	err := c.correctQuota(ctx, http.MethodPut, name, step, options, fields, &status, "used")
 	return status, err
 }
 
 // DeleteQuota deletes a quota with its usage, and reports whether it existed. It needs an admin token. While the quota has an
-// open reservation, the error matches [quipu.ErrReservationOpen]. id is as for [Client.Consume].
-func (c *Client) DeleteQuota(ctx context.Context, id, name, step string) (existed bool, err error) {
+// open reservation, the error matches [quipu.ErrReservationOpen].
+func (c *Client) DeleteQuota(ctx context.Context, name, step string, options ...Option) (existed bool, err error) {
 	var response struct{ Deleted bool }
-	err = c.correctQuota(ctx, http.MethodDelete, id, quipu.Quota{Name: name, Step: step}, nil, &response, "deleted")
+	err = c.correctQuota(ctx, http.MethodDelete, name, step, options, nil, &response, "deleted")
 	return response.Deleted, err
 }
 
 func (c *Client) correctQuota(
-	ctx context.Context, method, id string, q quipu.Quota, body, response any, responseField string,
+	ctx context.Context, method, name, step string, options []Option, body, response any, responseField string,
 ) error {
-	if err := quipu.ValidateName(q.Name); err != nil {
+	if err := quipu.ValidateName(name); err != nil {
 		return err
 	}
-	r := transport.Request{Method: method, Path: c.tenantPath("quotas", q.Name), ID: c.idOrNew(id)}
-	r.Query = url.Values{"step": {q.Step}}
+	id, err := c.writeID(options)
+	if err != nil {
+		return err
+	}
+	r := transport.Request{Method: method, Path: c.tenantPath("quotas", name), ID: id}
+	r.Query = url.Values{"step": {step}}
 	return c.do(ctx, r, body, response, responseField)
 }
 
 // CheckQuota returns the status of the current period. It changes nothing. Like the other reads of quotas and reservations,
-// it is never a stale read.
+// it is never a stale read. If q has an Amount that [Client.Consume] would deny, it returns a [*QuotaError].
 func (c *Client) CheckQuota(ctx context.Context, q quipu.Quota) (quipu.QuotaStatus, error) {
 	var status quipu.QuotaStatus
 	if err := quipu.ValidateName(q.Name); err != nil {
@@ -192,7 +204,16 @@ func (c *Client) CheckQuota(ctx context.Context, q quipu.Quota) (quipu.QuotaStat
 	if q.StartDate != "" {
 		query.Set("startDate", q.StartDate)
 	}
-	err := c.do(ctx, get(c.tenantPath("quotas", q.Name), query), nil, &status, "used")
+	if q.Amount != nil {
+		query.Set("amount", q.Amount.String())
+	}
+	var denial struct{ Quota quipu.QuotaStatus }
+	r := get(c.tenantPath("quotas", q.Name), query)
+	r.Problem = &denial
+	err := c.do(ctx, r, nil, &status, "used")
+	if errors.Is(err, quipu.ErrQuotaExceeded) {
+		return status, &QuotaError{Status: denial.Quota, Err: err}
+	}
 	return status, err
 }
 

@@ -36,8 +36,8 @@ func response(status int, body string) *http.Response {
 type heldRequest struct {
 	*http.Request
 	ops []struct {
-		Tenant, Key string
-		Delta       int64
+		Tenant, ID string
+		Delta      int64
 	}
 	response chan *http.Response
 }

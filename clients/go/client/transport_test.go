@@ -20,7 +20,7 @@ const secret = "quipu_secret"
 func TestAccessDenied(t *testing.T) {
 	writes := map[string]func(*client.Client) error{
 		"Add":          func(c *client.Client) error { _, err := c.Add(t.Context(), "hits", 1); return err },
-		"DeleteTenant": func(c *client.Client) error { return c.DeleteTenant(t.Context(), c.NewID()) }, // has no body
+		"DeleteTenant": func(c *client.Client) error { return c.DeleteTenant(t.Context()) }, // has no body
 	}
 	for status, denial := range map[int]*quipu.Error{401: quipu.ErrUnauthenticated, 403: quipu.ErrForbidden} {
 		for history, want := range map[string]struct {

@@ -34,6 +34,8 @@ type Request struct {
 	// ResponseField, if not empty, is a JSON field that a successful response to [Transport.Do] must have. Without this
 	// check, the status 200 from another service would look like an applied write or an empty report.
 	ResponseField string
+	// Problem, if not nil, receives the JSON body of an unsuccessful response to [Transport.Do].
+	Problem any
 }
 
 // Batch is a request whose body is a list of entries, and whose response has one result for each.
@@ -98,6 +100,9 @@ func (t *Transport) Do(ctx context.Context, r Request, body, response any) (err 
 	target := t.target(&r)
 	t.call(ctx, []*Entry{e}, func(ctx context.Context, server string, _ []*Entry) reply {
 		reply, payload := t.send(ctx, server, target, &r, e.Body)
+		if reply.err != nil && r.Problem != nil {
+			_ = json.Unmarshal(payload, r.Problem) // reply.err describes any other body
+		}
 		reply.results = []json.RawMessage{payload}
 		return reply
 	})

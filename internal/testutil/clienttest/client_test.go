@@ -5,9 +5,9 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
+	"net/http/httptest"
 	"net/url"
 	"slices"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -31,8 +31,8 @@ func TestOperations(t *testing.T) {
 	if v, err := c.Add(ctx, "hits/ü", -7); v != -2 || err != nil {
 		t.Fatalf("Add: got %d, %v; want -2", v, err)
 	}
-	if err := c.Set(ctx, "..", 9); err != nil {
-		t.Fatal(err)
+	if old, err := c.Set(ctx, "..", 9); old != quipu.Int(0) || err != nil {
+		t.Fatalf("Set: got %v, %v; want 0", old, err)
 	}
 	if old, err := c.Reset(ctx, ".."); old != 9 || err != nil {
 		t.Fatalf("Reset: got %d, %v; want 9", old, err)
@@ -40,17 +40,19 @@ func TestOperations(t *testing.T) {
 	if v, err := c.Get(ctx, "absent"); v != 0 || err != nil {
 		t.Fatalf("Get: got %d, %v; want 0", v, err)
 	}
-	if n, err := c.AddItems(ctx, "..", "x"); n != 0 || !errors.Is(err, quipu.ErrWrongKind) {
+	if n, err := c.AddItems(ctx, "..", []string{"x"}); n != 0 || !errors.Is(err, quipu.ErrWrongKind) {
 		t.Fatalf("AddItems on a counter: got %d, %v; want ErrWrongKind", n, err)
 	}
-	if n, err := c.AddItems(ctx, "set", "x", "y", "x"); n != 2 || err != nil {
+	if n, err := c.AddItems(ctx, "set", []string{"x", "y", "x"}); n != 2 || err != nil {
 		t.Fatalf("AddItems: got %d, %v; want 2", n, err)
 	}
 	if n, err := c.Count(ctx, "set"); n != 2 || err != nil {
 		t.Fatalf("Count: got %d, %v; want 2", n, err)
 	}
-	if old, err := c.Delete(ctx, "set"); old != 2 || err != nil {
-		t.Fatalf("Delete: got %d, %v; want 2", old, err)
+	for _, want := range []bool{true, false} {
+		if existed, err := c.Delete(ctx, "set"); existed != want || err != nil {
+			t.Fatalf("Delete: got %v, %v; want %v", existed, err, want)
+		}
 	}
 
 	// A rejected operation returns the current value together with the error.
@@ -122,7 +124,7 @@ func TestItems(t *testing.T) {
 	for i := range 2*limit.ListPage + 1 {
 		want = append(want, fmt.Sprintf("item-%05d", i))
 	}
-	if n, err := c.AddItems(t.Context(), "set", want...); n != len(want) || err != nil {
+	if n, err := c.AddItems(t.Context(), "set", want); n != len(want) || err != nil {
 		t.Fatalf("AddItems: got %d, %v; want %d", n, err, len(want))
 	}
 	for item, err := range c.Items(t.Context(), "set") {
@@ -139,15 +141,38 @@ func TestItems(t *testing.T) {
 	}
 }
 
-// TestLongItems checks that AddItems splits its input by size as well as by count.
-func TestLongItems(t *testing.T) {
-	c := newClient(t, client.Config{Servers: []string{serve(t, newAPIHandler(t))}})
-	items := make([]string, client.MaxBatchOps)
-	for i := range items {
-		items[i] = fmt.Sprintf("%s%012d", strings.Repeat(`"`, 500), i) // twice as long in JSON
+func TestItemsAreOneWrite(t *testing.T) {
+	s := newFaultyServer(t)
+	ctx, cancel := context.WithCancel(t.Context())
+	s.intercept(func(_ http.ResponseWriter, r *http.Request) {
+		if r.URL.Query().Get("atomic") != "true" {
+			t.Errorf("got %s, want an atomic batch", r.URL)
+		}
+		s.api.ServeHTTP(httptest.NewRecorder(), r)
+		cancel()
+		panic(http.ErrAbortHandler)
+	})
+	_, err := s.client.AddItems(ctx, "set", []string{"b", "a", "b"})
+	unknown, ok := errors.AsType[*quipu.UnknownError](err)
+	if !ok {
+		t.Fatalf("got %v, want an UnknownError", err)
 	}
-	if n, err := c.AddItems(t.Context(), strings.Repeat(`"`, 512), items...); n != len(items) || err != nil {
-		t.Errorf("AddItems: got %d, %v; want %d", n, err, len(items))
+	n, err := s.client.AddItems(t.Context(), "set", []string{"a", "b"}, client.WithID(unknown.ID))
+	if n != 2 || err != nil {
+		t.Errorf("retry: got %d, %v; want the original result, 2", n, err)
+	}
+}
+
+// TestItemIDs checks the IDs that the libraries of all languages must derive.
+func TestItemIDs(t *testing.T) {
+	c := newClient(t, client.Config{Servers: []string{serve(t, newAPIHandler(t))}})
+	_, err := c.AddItems(t.Context(), "set", []string{"y", "x"}, client.WithID("abc"))
+	must(t, err)
+	for item, id := range map[string]string{"x": "abc", "y": "ba7816bf8f01cfea414140de5dae2223/1"} {
+		op := client.Op{Kind: client.KindAddItem, Name: "set", Member: item, ID: id}
+		if r, err := c.Do(t.Context(), op); !r.Replayed || err != nil {
+			t.Errorf("%s: got %+v, %v; want a replay", item, r, err)
+		}
 	}
 }
 
@@ -341,7 +366,7 @@ func TestRequestIDsWithQuotes(t *testing.T) {
 		if _, err := c.Add(t.Context(), "hits", 1); err != nil {
 			t.Fatal(err)
 		}
-		if err := c.DeleteTenant(t.Context(), key); err != nil {
+		if err := c.DeleteTenant(t.Context(), client.WithID(key)); err != nil {
 			t.Errorf("ID %s: %v", key, err)
 		}
 		if value, _ := c.Get(t.Context(), "hits"); value != 0 {

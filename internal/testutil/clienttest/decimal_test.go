@@ -40,14 +40,11 @@ func TestDecimals(t *testing.T) {
 	expectNotInteger(c.Get(ctx, "n"))
 	expectNotInteger(c.Add(ctx, "n", 1))
 	expectNotInteger(c.Reset(ctx, "n"))
-	expectNotInteger(c.Delete(ctx, "n"))
 	expect(large)(c.GetDecimal(ctx, "n"))
 	expect(large)(collect(t, c.Counters(ctx, ""))[0].Value, nil)
 	expect(large)(c.ResetDecimal(ctx, "n"))
 
-	if err := c.SetDecimal(ctx, "n", decimal(t, "-0.25")); err != nil {
-		t.Fatal(err)
-	}
+	expect("0")(c.SetDecimal(ctx, "n", decimal(t, "-0.25")))
 	op := client.Op{Kind: client.KindAdd, Name: "n", Value: quipu.Int(5), Saturate: true}
 	op.Lower = new(decimal(t, "1.25"))
 	op.Upper = new(decimal(t, "1.5"))
@@ -58,7 +55,7 @@ func TestDecimals(t *testing.T) {
 	op.Value = quipu.Int(-5)
 	r, err = c.Do(ctx, op)
 	expect("-0.25")(r.Applied, err)
-	expect("1.25")(c.DeleteDecimal(ctx, "n"))
+	expect("1.25")(c.Set(ctx, "n", 0))
 
 	// A debit that stops at a lower bound must not clear a debt.
 	expect("-50")(c.AddDecimal(ctx, "n", quipu.Int(-50)))

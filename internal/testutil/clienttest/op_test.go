@@ -65,7 +65,8 @@ func TestKinds(t *testing.T) {
 			t.Errorf("step %d (%s): got %+v, %v; want %s", i, op.Kind, r, err, step.want)
 		}
 		r.Replayed = r.ID != ""
-		if again, err := c.Do(t.Context(), op, client.WithID(r.ID)); err != nil || again != r {
+		op.ID = r.ID
+		if again, err := c.Do(t.Context(), op); err != nil || again != r {
 			t.Errorf("step %d (%s) again: got %+v, %v; want %+v", i, op.Kind, again, err, r)
 		}
 	}
@@ -172,12 +173,12 @@ func TestOddNames(t *testing.T) {
 			}
 			c, err := s.direct.WithTenant(name)
 			must(t, err)
-			check(c.AddItems(ctx, name, name))
+			check(c.AddItems(ctx, name, []string{name}))
 			expectOne(len(collect(t, c.Items(ctx, name))))
 			if has, err := c.HasItem(ctx, name, name); !has || err != nil {
 				t.Errorf("HasItem: got %v, %v", has, err)
 			}
-			check(c.RemoveItems(ctx, name, name))
+			check(c.RemoveItems(ctx, name, []string{name}))
 			check(c.Do(ctx, client.Op{Kind: client.KindSetField, Name: name, Member: name}))
 			expectOne(len(collect(t, c.Hashes(ctx))))
 			expectOne(len(collect(t, c.Fields(ctx, name))))
@@ -194,14 +195,14 @@ func TestOddNames(t *testing.T) {
 			must(t, c.EraseSubject(ctx, name))
 
 			q := quipu.Quota{Name: name, Step: "day", Limit: one}
-			check(c.Reserve(ctx, name, one, 0, q))
+			check(c.Reserve(ctx, []quipu.Quota{q}, one, 0, client.WithID(name)))
 			check(c.Reservation(ctx, name))
 			check(c.Settle(ctx, name, one))
 			expectOne(len(collect(t, c.QuotasNearLimit(ctx, name, one))))
 			if status, err := c.CheckQuota(ctx, q); status.Used != one || err != nil {
 				t.Errorf("CheckQuota: got %+v, %v; want 1 used", status, err)
 			}
-			must(t, c.DeleteTenant(ctx, ""))
+			must(t, c.DeleteTenant(ctx))
 		})
 	}
 }

@@ -22,7 +22,7 @@ func TestQuotaLostResponse(t *testing.T) {
 	}
 	q, start := quipu.Quota{Name: "a/..", Step: "minute", Limit: quipu.Int(10)}, time.UnixMilli(s.nowMs.Load())
 	s.intercept(loseResponse)
-	got, err := s.client.Consume(ctx, "", quipu.Int(4), q)
+	got, err := s.client.Consume(ctx, []quipu.Quota{q}, quipu.Int(4))
 	if err != nil || !got.Replayed || !got.Quotas[0].Period.Equal(start) || got.Quotas[0].Remaining != quipu.Int(6) {
 		t.Errorf("consume: got %+v, %v; want the original result", got, err)
 	}
@@ -30,7 +30,8 @@ func TestQuotaLostResponse(t *testing.T) {
 		t.Errorf("check: got %+v, %v; want an unused period", got, err)
 	}
 	s.intercept(loseResponse)
-	if r, err := s.client.Reserve(ctx, "..", quipu.Int(5), 0, q); err != nil || !r.Replayed || r.Quotas[0].Reserved != quipu.Int(5) {
+	r, err := s.client.Reserve(ctx, []quipu.Quota{q}, quipu.Int(5), 0, client.WithID(".."))
+	if err != nil || !r.Replayed || r.Quotas[0].Reserved != quipu.Int(5) {
 		t.Errorf("reserve: got %+v, %v; want 5 reserved once", r, err)
 	}
 	s.intercept(loseResponse)
@@ -38,26 +39,27 @@ func TestQuotaLostResponse(t *testing.T) {
 		t.Errorf("settle: got %+v, %v; want 3 settled once", r, err)
 	}
 	s.intercept(loseResponse)
-	r, err := s.client.Reserve(ctx, "short", quipu.Int(5), time.Second, q)
+	r, err = s.client.Reserve(ctx, []quipu.Quota{q}, quipu.Int(5), time.Second, client.WithID("short"))
 	if !isUnknownAfter(err, quipu.ErrReservationClosed) || r.State != quipu.ReservationExpired {
 		t.Errorf("reserve with a short TTL: got %+v, %v; want an expired reservation", r, err)
 	}
 
 	credits := quipu.Quota{Name: "..", Step: "total", Limit: quipu.Int(900), Amount: new(quipu.Int(500))}
-	_, err = s.client.Consume(ctx, "", quipu.Int(0), credits)
+	_, err = s.client.Consume(ctx, []quipu.Quota{credits}, quipu.Int(0))
 	must(t, err)
 	s.intercept(loseResponse)
-	if got, err := s.client.SetQuotaUsage(ctx, "", "..", "total", quipu.Int(7), nil); err != nil || got.Remaining != quipu.Int(893) {
-		t.Errorf("set: got %+v, %v; want 893 remaining", got, err)
+	status, err := s.client.SetQuotaUsage(ctx, "..", "total", quipu.Int(7), nil)
+	if err != nil || status.Remaining != quipu.Int(893) {
+		t.Errorf("set: got %+v, %v; want 893 remaining", status, err)
 	}
 	s.intercept(loseResponse)
-	if existed, err := s.client.DeleteQuota(ctx, "", "..", "total"); err != nil || !existed {
+	if existed, err := s.client.DeleteQuota(ctx, "..", "total"); err != nil || !existed {
 		t.Errorf("delete: got %t, %v; want the original result", existed, err)
 	}
 
 	noIDs := newClient(t, client.Config{Servers: s.client.Servers(), NoIDs: true, Now: func() time.Time { return start }})
 	s.intercept(loseResponse)
-	if got, err := noIDs.Consume(ctx, "", quipu.Int(1), q); err != nil || !got.Replayed {
+	if got, err := noIDs.Consume(ctx, []quipu.Quota{q}, quipu.Int(1)); err != nil || !got.Replayed {
 		t.Errorf("with NoIDs, which does not affect quotas: got %+v, %v; want the original result", got, err)
 	}
 }
@@ -66,10 +68,10 @@ func TestQuotaDenial(t *testing.T) {
 	ctx, s := t.Context(), newFaultyServer(t)
 	c := newClient(t, client.Config{Servers: s.client.Servers(), OnRetry: func(err error) { t.Errorf("retried after %v", err) }})
 	org, user := quipu.Quota{Name: "org", Step: "day", Limit: quipu.Int(99)}, quipu.Quota{Name: "user", Step: "hour", Limit: quipu.Int(10)}
-	_, err := c.Consume(ctx, s.client.NewID(), quipu.Int(8), org, user)
+	_, err := c.Consume(ctx, []quipu.Quota{org, user}, quipu.Int(8), client.WithID("first"))
 	must(t, err)
 	id := s.client.NewID()
-	_, err = c.Consume(ctx, id, quipu.Int(3), org, user)
+	_, err = c.Consume(ctx, []quipu.Quota{org, user}, quipu.Int(3), client.WithID(id))
 	denial, ok := errors.AsType[*client.QuotaError](err)
 	if !ok || outcome(t, err) != quipu.NotApplied || denial.Status.Name != "user" || denial.Status.Remaining != quipu.Int(2) {
 		t.Errorf("got %+v, %v; want a denial by the user's quota with 2 remaining", denial, err)
@@ -77,21 +79,23 @@ func TestQuotaDenial(t *testing.T) {
 
 	// A lost request may still arrive in the next period.
 	s.intercept(func(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) })
-	_, err = s.client.Consume(ctx, id, quipu.Int(3), user)
+	_, err = s.client.Consume(ctx, []quipu.Quota{user}, quipu.Int(3), client.WithID(id))
 	if !isUnknownAfter(err, quipu.ErrQuotaExceeded) || errors.As(err, &denial) {
 		t.Errorf("after a lost request: got %v, want a denial with an unknown outcome", err)
 	}
 
 	// The response of another server is not an admission.
 	s.intercept(func(w http.ResponseWriter, _ *http.Request) { w.Write([]byte("{}")) })
-	if _, err := s.client.Reserve(ctx, "r", quipu.Int(3), 0, user); !isUnknownAfter(err, quipu.ErrQuotaExceeded) {
+	_, err = s.client.Reserve(ctx, []quipu.Quota{user}, quipu.Int(3), 0, client.WithID("r"))
+	if !isUnknownAfter(err, quipu.ErrQuotaExceeded) {
 		t.Errorf("after an empty response: got %v, want a denial", err)
 	}
 	if _, err := c.Settle(ctx, "r", quipu.Int(0)); !errors.Is(err, quipu.ErrNoReservation) {
 		t.Errorf("settle after a denial: got %v, want ErrNoReservation", err)
 	}
 	user.Name = "\xff"
-	if _, err := c.Reserve(ctx, "r", quipu.Int(1), 0, user); !errors.Is(err, quipu.ErrInvalid) {
+	_, err = c.Reserve(ctx, []quipu.Quota{user}, quipu.Int(1), 0, client.WithID("r"))
+	if !errors.Is(err, quipu.ErrInvalid) {
 		t.Errorf("name that is not UTF-8: got %v, want ErrInvalid", err)
 	}
 }
@@ -102,7 +106,7 @@ func TestQuotaListings(t *testing.T) {
 	for i := range count {
 		name := fmt.Sprintf("user/%03d", i)
 		q := quipu.Quota{Name: name, Step: "month", Limit: quipu.Int(5), StartDate: "2026-01-10"}
-		_, err := c.Reserve(ctx, name, quipu.Int(1), time.Minute, q)
+		_, err := c.Reserve(ctx, []quipu.Quota{q}, quipu.Int(1), time.Minute, client.WithID(name))
 		must(t, err)
 	}
 	quotas, open := 0, 0
@@ -121,5 +125,18 @@ func TestQuotaListings(t *testing.T) {
 	}
 	if quotas != count || open != 10 {
 		t.Errorf("got %d quotas and %d reservations, want %d and 10", quotas, open, count)
+	}
+}
+
+func TestCheckQuotaWithAmount(t *testing.T) {
+	c := newClient(t, client.Config{Servers: []string{serve(t, newAPIHandler(t))}})
+	q := quipu.Quota{Name: "q", Step: "total", Limit: quipu.Int(10), Amount: new(quipu.Int(6))}
+	_, err := c.CheckQuota(t.Context(), q)
+	must(t, err)
+	_, err = c.Consume(t.Context(), []quipu.Quota{q}, *q.Amount)
+	must(t, err)
+	_, err = c.CheckQuota(t.Context(), q)
+	if e, ok := errors.AsType[*client.QuotaError](err); !ok || e.Status.Remaining != quipu.Int(4) {
+		t.Errorf("got %v, want a denial with 4 remaining", err)
 	}
 }

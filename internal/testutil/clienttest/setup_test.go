@@ -54,11 +54,10 @@ func newClient(t *testing.T, cfg client.Config) *client.Client {
 
 // faultyServer is a real API server with a fake clock, whose next request a test can intercept.
 type faultyServer struct {
-	t      *testing.T
-	api    http.Handler
-	nowMs  atomic.Int64
-	skewMs atomic.Int64 // added to the clock of client
-	next   atomic.Pointer[http.HandlerFunc]
+	t     *testing.T
+	api   http.Handler
+	nowMs atomic.Int64
+	next  atomic.Pointer[http.HandlerFunc]
 	// client sends its requests through next, and direct does not.
 	client, direct *client.Client
 }
@@ -76,8 +75,7 @@ func newFaultyServer(t *testing.T) *faultyServer {
 		}
 	}))
 	s.direct = newClient(t, client.Config{Servers: []string{serve(t, s.api)}, Now: now})
-	s.client = newClient(t, client.Config{Servers: []string{url},
-		Now: func() time.Time { return now().Add(time.Duration(s.skewMs.Load()) * time.Millisecond) }})
+	s.client = newClient(t, client.Config{Servers: []string{url}, Now: now})
 	return s
 }
 

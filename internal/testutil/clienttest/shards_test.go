@@ -1,9 +1,7 @@
 package clienttest
 
 import (
-	"context"
 	"errors"
-	"fmt"
 	"strings"
 	"testing"
 
@@ -23,26 +21,6 @@ func newShardedClient(t *testing.T, config client.Config) (*client.Client, *mems
 	}
 	config.Servers, config.Tenant = []string{serve(t, api.Handler())}, "t0"
 	return newClient(t, config), shards
-}
-
-// TestAddItemsInPart checks that AddItems does not report "not applied" after it has added some items.
-func TestAddItemsInPart(t *testing.T) {
-	ctx, cancel := context.WithCancel(t.Context())
-	defer cancel()
-	c, shards := newShardedClient(t, client.Config{OnRetry: func(error) { cancel() }})
-	items := make([]string, 1000) // more than a shard's batch
-	for i := range items {
-		items[i] = fmt.Sprintf("%0*d", quipu.MaxNameBytes, i)
-	}
-	shards.Inject(0, memstore.NoFault, memstore.FailBefore)
-	added, err := c.AddItems(ctx, "s", items...)
-	e, ok := errors.AsType[*client.BatchError](err)
-	if !ok || errors.Is(err, quipu.ErrNotReady) || !errors.Is(e.Errs[added], quipu.ErrNotReady) {
-		t.Errorf("got %v after %d items, want a BatchError with the cause of each failure", err, added)
-	}
-	if rest, err := c.AddItems(t.Context(), "s", items...); err != nil || added+rest != len(items) {
-		t.Errorf("got %d and then %d new items, and error %v; want %d in total", added, rest, err, len(items))
-	}
 }
 
 // TestBatchAcrossShards checks that a batch that fails in one shard is never counted twice in another, and

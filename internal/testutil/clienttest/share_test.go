@@ -122,14 +122,14 @@ func event(id string, n int64) call {
 
 func consume(id string, n int64) call {
 	return func(ctx context.Context, c *client.Client) error {
-		_, err := c.Consume(ctx, id, quipu.Int(n), sharedQuota)
+		_, err := c.Consume(ctx, []quipu.Quota{sharedQuota}, quipu.Int(n), client.WithID(cmp.Or(id, c.NewID())))
 		return err
 	}
 }
 
 func reserve(id string, n int64) call {
 	return func(ctx context.Context, c *client.Client) error {
-		_, err := c.Reserve(ctx, id, quipu.Int(n), 0, sharedQuota)
+		_, err := c.Reserve(ctx, []quipu.Quota{sharedQuota}, quipu.Int(n), 0, client.WithID(cmp.Or(id, c.NewID())))
 		return err
 	}
 }
@@ -157,7 +157,7 @@ func TestSharedCallsAreIndependent(t *testing.T) {
 
 		"bad add":        {[]call{add("", 1), add(badID, 2), add("", 4)}, "ok invalid ok", 4, 5},
 		"bad event":      {[]call{event("", 1), event(badID, 2), event("", 4)}, "ok invalid ok", 4, 5},
-		"bad settle":     {[]call{consume("", 1), settle("a", -1), settle("", 1)}, "ok invalid invalid", 4, 1},
+		"bad settle":     {[]call{consume("", 1), settle("a", -1), settle("\x00", 1)}, "ok invalid invalid", 4, 1},
 		"old add":        {[]call{add(oldID, 1), add("", 4)}, "id-expired ok", 1, 4},
 		"old consume":    {[]call{consume(oldID, 1), consume("", 4)}, "id-expired ok", 1, 4},
 		"denied add":     {[]call{add("", 1), add("", 100), add("", 4)}, "ok out-of-bounds ok", 1, 5},

@@ -53,7 +53,7 @@ func (t *tenant) write(ctx context.Context, n int) error {
 	if n%writesPerItem == 0 {
 		i := rand.IntN(numItems)
 		return t.track(&t.items[i], func() error {
-			_, err := t.writer.AddItems(ctx, setName, itemName(i))
+			_, err := t.writer.AddItems(ctx, setName, []string{itemName(i)})
 			return err
 		})
 	}
