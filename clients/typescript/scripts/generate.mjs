@@ -35,6 +35,9 @@ function select(roots) {
     // Omit the rules on combinations of fields, which would become "unknown". The server checks them.
     const { type, properties, required } = components.schemas[name];
     schemas[name] = { type, properties, required };
+    for (const [field, schema] of Object.entries(properties)) {
+      if (field.endsWith('Ms')) schema.type = 'integer'; // see decodeMilliseconds
+    }
     for (const [, reference] of JSON.stringify(properties).matchAll(/#\/components\/schemas\/(\w+)/g)) {
       names.add(reference);
     }

@@ -5,6 +5,7 @@ import {
   checkName,
   encodeAmount,
   encodeJson,
+  encodeLabelFilters,
   encodeSegment,
   newId,
   type Query,
@@ -47,14 +48,14 @@ export class Client {
 
   constructor(options: ClientOptions = {}) {
     if (typeof options !== 'object') throw invalid('options', 'must be an object, such as { servers: url }');
-    const { tenant = 'default', ...rest } = options;
+    const { tenant, ...rest } = { tenant: 'default', ...options };
     this.tenant = checkName('tenant', tenant);
     this.#retrier = new Retrier(rest);
   }
 
   /** Returns a client for another tenant, which shares this client's settings and requests. */
   withTenant(tenant: string): Client {
-    const client = new Client({ tenant: checkName('tenant', tenant) }); // undefined must not select the default
+    const client = new Client({ tenant });
     client.#retrier = this.#retrier;
     return client;
   }
@@ -112,7 +113,8 @@ export class Client {
    * @throws {BatchError} if any of several operations fails. A single operation throws its own error.
    */
   async batch(operations: readonly Operation[], options: BatchOptions = {}): Promise<wire.Result[]> {
-    const { atomic = false, ...call } = options;
+    const { atomic, ...call } = { atomic: false, ...options };
+    if (typeof atomic !== 'boolean') throw invalid('atomic', 'must be true or false');
     checkReadsFollowWrites(operations);
     const entries = operations.map((operation) => this.#encodeOperation(operation));
     return this.#sendAll(batchRoute(this.tenant, atomic), entries, call);
@@ -133,19 +135,17 @@ export class Client {
 
   /** Returns the history of the events with a name. It fetches all pages of the report. */
   async usage(name: string, options: UsageOptions = {}): Promise<UsageReport> {
-    const { signal, timeoutMs, labels = {}, by, ...rest } = options;
-    const label = Object.entries(labels).flatMap(([key, values]) => {
-      if (values === undefined || (values !== '' && values.length === 0)) throw invalid(`label ${key}`, 'has no value');
-      return [values].flat().map((value) => `${key}=${value}`);
-    });
-    const limit = rest.top === undefined ? ROWS_PER_PAGE : undefined;
-    const query = { label, limit, ...rest, name, by: [by].flat().join(',') || undefined };
-    const readPage = (cursor?: string) =>
-      this.#read<wire.Usage>('usage', 'rows', { ...query, cursor }, { signal, timeoutMs });
+    const { signal, timeoutMs, labels, by, ...rest } = { labels: {}, by: [], ...options };
+    const query: Query = { label: encodeLabelFilters(labels), ...rest, name };
+    const groups = [by].flat().map((group) => checkName('by', group));
+    if (groups.length > 0) query.by = groups.join(',');
+    if (rest.top === undefined) query.limit = ROWS_PER_PAGE;
+    const readPage = () => this.#read<wire.Usage>('usage', 'rows', query, { signal, timeoutMs });
 
     let { cursor, ...report } = await readPage();
     while (cursor) {
-      const page = await readPage(cursor);
+      query.cursor = cursor;
+      const page = await readPage();
       report.rows.push(...page.rows);
       cursor = page.cursor;
     }
@@ -173,14 +173,16 @@ export class Client {
     options: ReserveOptions = {},
   ): Promise<wire.Reservation> {
     const { id = newId(), ttlMs, ...call } = options;
-    const reserve = { quotas: [...quotas], amount, ttlMs };
+    const reserve: wire.Reserve = { quotas: [...quotas], amount };
+    if ('ttlMs' in options) reserve.ttlMs = ttlMs;
     return (await this.#sendQuota({ id, reserve }, call)) as wire.Reservation;
   }
 
   /** Counts the real amount of a reservation, even above the limit. An amount of 0 cancels the reservation. */
   async settle(id: string, amount: Amount, options: SettleOptions = {}): Promise<wire.Reservation> {
     const { quotas, ...call } = options;
-    const settle = { quotas: quotas && [...quotas], amount };
+    const settle: wire.Settle = { amount };
+    if ('quotas' in options) settle.quotas = quotas && [...quotas];
     return (await this.#sendQuota({ id, settle }, call)) as wire.Reservation;
   }
 
@@ -192,7 +194,7 @@ export class Client {
   async checkQuota(quota: wire.Quota, options: CallOptions = {}): Promise<wire.QuotaStatus> {
     const { name, limit, amount, ...rest } = quota;
     const query: Query = { ...rest, limit: encodeAmount('limit', limit) };
-    if (amount !== undefined) query.amount = encodeAmount('amount', amount);
+    if ('amount' in quota) query.amount = encodeAmount('amount', amount);
     return this.#read<wire.QuotaStatus>(`quotas/${encodeSegment('name', name)}`, 'remaining', query, options);
   }
 
@@ -228,8 +230,9 @@ export class Client {
 
   #encodeOperation({ id = newId(), tenant, ...operation }: Operation & wire.Op): Entry<wire.Result> {
     refuseOptions({ tenant }); // the HTTP API has this field, but here it would be overwritten
-    const writeId = READS.has(operation.op) ? undefined : checkId(id);
-    return new Entry(encodeJson({ ...operation, tenant: this.tenant, id: writeId }), writeId);
+    const fields = { ...operation, tenant: this.tenant };
+    if (READS.has(operation.op)) return new Entry(encodeJson(fields));
+    return new Entry(encodeJson({ ...fields, id }), checkId(id));
   }
 
   #operate(operation: Operation, { signal, timeoutMs, ...fields }: AddOptions): Promise<wire.Result> {
@@ -252,8 +255,9 @@ export class Client {
       return results.filter((result) => result.changed).length;
     } catch (error) {
       if (!(error instanceof BatchError)) throw error;
+      if (!(error.cause instanceof UnknownOutcomeError)) throw error.cause;
       // To the caller, this is one write with one ID.
-      throw error.cause instanceof UnknownOutcomeError ? new UnknownOutcomeError(id, error.cause.cause) : error.cause;
+      throw new UnknownOutcomeError(id, error.cause.cause, error.cause.status);
     }
   }
 

@@ -1,7 +1,7 @@
 // Encodes arguments. It refuses what JSON, URLs or the server would silently change. It also refuses illegal names and
 // IDs, for which the server would reject a whole shared request. Other checks are left to the server.
 import { randomUUID } from 'node:crypto';
-import { inspect } from 'node:util';
+import { inspect, types } from 'node:util';
 import { invalid } from './errors.js';
 
 /** An exact number: a safe integer, a bigint, or a string with up to 18 decimal places, such as `'0.25'`. */
@@ -11,8 +11,8 @@ const MAX_NAME_BYTES = 512;
 const MAX_PLACES = 18;
 const MAX_AMOUNT_LENGTH = 128;
 const DECIMAL = /^-?(0|[1-9]\d*)(?:\.(\d+))?(?:e([+-]?\d+))?$/i;
-const COUNTED_FIELDS = new Set(['delta', 'value', 'amount']);
-const BOUND_FIELDS = new Set(['lower', 'upper', 'limit']);
+const AMOUNT_FIELDS = new Set(['delta', 'value', 'amount', 'lower', 'upper', 'limit']);
+const NAME_FIELDS = new Set(['name', 'item', 'subject']);
 
 /** Returns a new request ID, which is a UUIDv7 (RFC 9562). */
 export function newId(): string {
@@ -21,7 +21,7 @@ export function newId(): string {
   return `${time.slice(0, 8)}-${time.slice(8)}-7${randomUUID().slice(15)}`;
 }
 
-/** Returns value if it is a legal name, item, or ID of an event or reservation. */
+/** Returns value if it is a legal name, item, subject, or ID of an event or reservation. */
 export function checkName(field: string, value: unknown): string {
   if (typeof value !== 'string' || value === '') {
     throw invalid(field, `must be a string that is not empty, not ${inspect(value)}`);
@@ -38,9 +38,41 @@ export function checkId(id: unknown): string {
   throw invalid('id', `must be 1 to 128 visible ASCII characters, not ${inspect(id)}`);
 }
 
-function checkText(field: string, text: string): string {
+function checkText(field: string, text: unknown): string {
+  if (typeof text !== 'string') throw invalid(field, `must be a string, not ${inspect(text)}`);
   if (!text.isWellFormed()) throw invalid(field, 'has a lone surrogate, which UTF-8 cannot encode');
   return text;
+}
+
+/** Refuses undefined too. Omitting it would drop a filter or a bound, and hide the caller's bug. */
+function checkScalar(field: string, value: unknown): unknown {
+  if (typeof value === 'string') return checkText(field, value);
+  if (typeof value === 'boolean' || Number.isFinite(value)) return value;
+  if (types.isDate(value) && !Number.isNaN(value.getTime())) return value.toISOString();
+  throw invalid(field, `cannot be ${inspect(value)}`);
+}
+
+/** Tells ordinary objects from others, such as a Map. Unlike instanceof, it works across realms. */
+function isRecord(value: unknown): value is object {
+  return Object.prototype.toString.call(value) === '[object Object]';
+}
+
+function checkLabels(labels: unknown): object {
+  if (!isRecord(labels)) throw invalid('labels', `must be a plain object, not ${inspect(labels)}`);
+  for (const name of Object.keys(labels)) {
+    checkText('a label name', name);
+    if (name.includes('=')) throw invalid(`label ${name}`, 'must not have "=" in its name');
+  }
+  return labels;
+}
+
+/** Returns the values of a report's parameter `label`. */
+export function encodeLabelFilters(labels: unknown): string[] {
+  return Object.entries(checkLabels(labels)).flatMap(([name, filter]) => {
+    const values = [filter].flat();
+    if (values.length === 0) throw invalid(`label ${name}`, 'has no value');
+    return values.map((value) => `${name}=${checkText(`label ${name}`, value)}`);
+  });
 }
 
 export function encodeAmount(field: string, amount: unknown): string {
@@ -60,16 +92,13 @@ export function encodeAmount(field: string, amount: unknown): string {
 
 /** Encodes an operation, an event or a quota request. */
 export function encodeJson(entry: object): string {
-  return JSON.stringify(entry, function (this: unknown, field: string, value: unknown) {
-    checkText('a label name', field);
-    const isLabel = 'labels' in entry && this === entry.labels;
-    // An undefined delta or item is a bug in the caller. JSON would omit it, and the server would count 1.
-    const isAmount = COUNTED_FIELDS.has(field) || (BOUND_FIELDS.has(field) && value !== undefined);
-    if (isAmount && !isLabel) return encodeAmount(field, value);
-    if ((field === 'name' || field === 'item') && !isLabel) return checkName(field, value);
-    if (typeof value === 'string') return checkText(field, value);
-    if (typeof value === 'bigint' || value instanceof Map) throw invalid(field, `cannot be ${inspect(value)}`);
-    return value;
+  return JSON.stringify(entry, function (this: Record<string, unknown>, field: string, value: unknown) {
+    if ('labels' in entry && this === entry.labels) return checkText(`label ${field}`, value);
+    if (field === 'labels') return checkLabels(value);
+    if (AMOUNT_FIELDS.has(field)) return encodeAmount(field, value);
+    if (NAME_FIELDS.has(field)) return checkName(field, value);
+    if (typeof value === 'object' && (Array.isArray(value) || isRecord(value))) return value;
+    return checkScalar(field, value ?? this[field]); // toJSON has turned an invalid Date into null
   });
 }
 
@@ -81,16 +110,15 @@ export function encodeSegment(field: string, name: string): string {
   return encodeURIComponent(checkName(field, name));
 }
 
-export type Query = Record<string, string | number | boolean | Date | string[] | undefined>;
+export type Query = Record<string, string | number | boolean | Date | string[]>;
 
 /** Appends a query to a path. It always asks for numbers as strings, because JSON.parse would round them. */
 export function withQuery(path: string, query: Query = {}): string {
   const parameters = new URLSearchParams({ int64: 'string' });
-  for (const [field, values] of Object.entries(query)) {
-    if (values === undefined) continue;
-    for (const value of [values].flat()) {
-      parameters.append(field, checkText(field, String(value instanceof Date ? value.toJSON() : value)));
-    }
+  for (const [field, value] of Object.entries(query)) {
+    if (NAME_FIELDS.has(field)) checkName(field, value);
+    const values = field === 'label' ? [value].flat() : [value]; // only this parameter may be repeated
+    for (const each of values) parameters.append(field, String(checkScalar(field, each)));
   }
   return `${path}?${parameters}`;
 }

@@ -44,11 +44,15 @@ export class UnknownOutcomeError extends QuipuError {
   override name = 'UnknownOutcomeError';
   readonly outcome = 'unknown';
   readonly id: string;
+  /** The HTTP status, if the call ended with a response that was not Quipu's. */
+  readonly status: number | undefined;
 
-  constructor(id: string, cause: unknown) {
+  constructor(id: string, cause: unknown, status?: number) {
     // The cause stays out of the message. Redis packages look for NOSCRIPT there, and would resend with a new ID.
-    super(`the write may have been applied: repeat it only with the ID ${JSON.stringify(id)}`, { cause });
+    const prefix = status === undefined ? '' : `unexpected response with status ${status}: `;
+    super(`${prefix}the write may have been applied: repeat it only with the ID ${JSON.stringify(id)}`, { cause });
     this.id = id;
+    this.status = status;
   }
 }
 

@@ -25,7 +25,7 @@ export interface components {
              * Format: int64
              * @description Milliseconds until the name expires, if it does.
              */
-            ttlMs?: string;
+            ttlMs?: number;
             value: string;
         };
         Counters: {
@@ -33,7 +33,7 @@ export interface components {
              * Format: int64
              * @description For a stale read, the age of the data in milliseconds, excluding network and disk delays.
              */
-            ageMs?: string;
+            ageMs?: number;
             counters: components["schemas"]["Counter"][];
             /** @description Empty on the last page. */
             cursor: string;
@@ -72,7 +72,7 @@ export interface components {
              * Format: int64
              * @description For a stale read, the age of the data in milliseconds, excluding network and disk delays.
              */
-            ageMs?: string;
+            ageMs?: number;
             /** @description Empty on the last page. */
             cursor: string;
             items: string[];
@@ -87,7 +87,7 @@ export interface components {
              * Format: int64
              * @description Milliseconds until the name expires, if it does.
              */
-            ttlMs?: string;
+            ttlMs?: number;
         };
         Op: {
             /** @description For add and addField: the amount to add (default 1). */
@@ -104,6 +104,8 @@ export interface components {
             expiry?: "set" | "keep" | "ifNone" | "remove";
             /** @description For getField, addField, setField and removeField. */
             field?: string;
+            /** @description Request ID of this write, instead of Idempotency-Key. A repeated ID is a retry. */
+            id?: string;
             /** @description For addItem, getField and setField: fail if the member exists. Not with ifRevision. */
             ifNew?: boolean;
             /**
@@ -115,8 +117,6 @@ export interface components {
             integerOnly?: boolean;
             /** @description For addItem, removeItem and hasItem. */
             item?: string;
-            /** @description Request ID of this write, instead of Idempotency-Key. A repeated ID is a retry. */
-            id?: string;
             /** @description Inclusive lower bound on the new value. Must not exceed upper. */
             lower?: Amount;
             /** @description Name of the counter, set or hash: 1 to 512 bytes, or a hidden name. */
@@ -152,7 +152,7 @@ export interface components {
              * Format: int64
              * @description For a stale read, the age of the data in milliseconds, excluding network and disk delays.
              */
-            ageMs?: string;
+            ageMs?: number;
             /** @description The ID of a backup that is newer than the data. */
             backup?: string;
             detail?: string;
@@ -217,7 +217,7 @@ export interface components {
              * Format: int64
              * @description For a stale read, the age of the data in milliseconds, excluding network and disk delays.
              */
-            ageMs?: string;
+            ageMs?: number;
             /** @description Empty on the last page. */
             cursor: string;
             quotas: components["schemas"]["QuotaStatus"][];
@@ -244,7 +244,7 @@ export interface components {
              * Format: int64
              * @description Milliseconds from the request until resetAt, if that was in the future.
              */
-            resetInMs?: string;
+            resetInMs?: number;
             step: string;
             /** @description Sum of the consumed and settled amounts. It can exceed the limit. */
             used: string;
@@ -277,7 +277,7 @@ export interface components {
              * Format: int64
              * @description For a stale read, the age of the data in milliseconds, excluding network and disk delays.
              */
-            ageMs?: string;
+            ageMs?: number;
             /** @description Empty on the last page. */
             cursor: string;
             reservations: components["schemas"]["OpenReservation"][];
@@ -316,7 +316,7 @@ export interface components {
              * Format: int64
              * @description Milliseconds from the request until resetAt, if that was in the future.
              */
-            resetInMs?: string;
+            resetInMs?: number;
             /** @description Its real amount, or 0 until it is settled. */
             settled: string;
             step: string;
@@ -335,7 +335,7 @@ export interface components {
              * Format: int64
              * @description The expiry in milliseconds since the Unix epoch.
              */
-            expireAtMs?: string;
+            expireAtMs?: number;
             /** @description True if the item or field existed before the operation. */
             memberExisted?: boolean;
             /** @description Like value, before the operation. */
@@ -346,7 +346,7 @@ export interface components {
             /** Format: int64 */
             revision: string;
             /** Format: int64 */
-            ttlMs?: string;
+            ttlMs?: number;
             /** @description The value, or the number of items, after the operation. */
             value: string;
         };
@@ -355,7 +355,7 @@ export interface components {
              * Format: int64
              * @description For a stale read, the age of the data in milliseconds, excluding network and disk delays.
              */
-            ageMs?: string;
+            ageMs?: number;
             /** @description Empty on the last page. */
             cursor: string;
             sets: components["schemas"]["ItemSet"][];

@@ -13,12 +13,23 @@ export class Failure {
      * - `temporary`: not applied, but a retry may succeed.
      * - `unreachable`: no connection was made.
      * - `misconfigured`: no connection was made, and waiting will not help.
-     * - `unknown`: may have been applied.
+     * - `unknown`: may have been applied, and a retry may succeed.
+     * - `blocked`: may have been applied, and a retry would get the same foreign response.
      */
-    readonly kind: 'refused' | 'temporary' | 'unreachable' | 'misconfigured' | 'unknown',
+    readonly kind: 'refused' | 'temporary' | 'unreachable' | 'misconfigured' | 'unknown' | 'blocked',
     /** The error for a call that is known to have changed nothing, such as a read. */
     readonly error: NotAppliedError,
+    /** The status of a foreign response: one that is complete, but lacks Quipu's body. */
+    readonly foreignStatus?: number,
   ) {}
+
+  get maybeApplied(): boolean {
+    return this.kind === 'unknown' || this.kind === 'blocked';
+  }
+
+  get retryable(): boolean {
+    return this.kind !== 'refused' && this.kind !== 'blocked';
+  }
 }
 
 /** A route that takes a list of entries, and returns a result for each. A GET has one empty entry. */

@@ -3,6 +3,7 @@
 // they fill a request, or after MAX_WAIT_MS.
 //
 // This layer knows nothing about retries or deadlines. Each call handles those for itself, in retry.ts.
+import type { Address } from './address.js';
 import { Failure, type Route } from './routes.js';
 import type { Reply, Transport } from './transport.js';
 
@@ -45,7 +46,7 @@ export class Dispatcher {
     this.#transport = transport;
   }
 
-  start<T>(address: string, route: Route<T>, entries: string[], alone: boolean): Attempt<T> {
+  start<T>(address: Address, route: Route<T>, entries: string[], alone: boolean): Attempt<T> {
     const attempt = new Attempt<T>(entries);
     if (alone || !route.shareKey || !fits([attempt])) {
       void this.#send(address, route, [attempt]);
@@ -55,8 +56,8 @@ export class Dispatcher {
     return attempt;
   }
 
-  #enqueue<T>(address: string, route: Route<T>, attempt: Attempt<T>): void {
-    const key = `${address} ${route.shareKey}`;
+  #enqueue<T>(address: Address, route: Route<T>, attempt: Attempt<T>): void {
+    const key = `${address.url} ${route.shareKey}`;
     const queue = (this.#queues.get(key) ?? { waiting: new Set(), inFlight: 0 }) as Queue<T>; // the key determines T
     this.#queues.set(key, queue);
 
@@ -81,7 +82,7 @@ export class Dispatcher {
     else queue.timer ??= setTimeout(flush, MAX_WAIT_MS);
   }
 
-  async #send<T>(address: string, route: Route<T>, group: Attempt<T>[]): Promise<void> {
+  async #send<T>(address: Address, route: Route<T>, group: Attempt<T>[]): Promise<void> {
     const controller = new AbortController();
     let remaining = group.length;
     for (const attempt of group) {

@@ -1,4 +1,5 @@
-// Makes one HTTP request, without retries.
+// Makes the HTTP request of one attempt, and classifies its result.
+import type { Address } from './address.js';
 import { newId } from './encode.js';
 import { invalid, NotAppliedError } from './errors.js';
 import { decodeProblem, Failure, isProblem, type Route } from './routes.js';
@@ -8,7 +9,8 @@ const MAX_RESPONSE_BYTES = 64 * 1024 * 1024;
 const MAX_QUOTED_LENGTH = 200;
 // Codes of failed TLS handshakes. Other TLS errors can occur after the request was sent.
 const TLS_MISMATCH = /^(CERT_|UNABLE_TO_|ERR_TLS_CERT_)|SELF_SIGNED_CERT/;
-// Codes for the statuses of proxies.
+const BROKEN_CONNECTION = new Set(['ECONNRESET', 'EPIPE', 'UND_ERR_SOCKET']);
+// Codes for the statuses of foreign responses.
 const STATUS_CODES: Record<number, string> = {
   401: 'unauthenticated',
   403: 'forbidden',
@@ -21,7 +23,7 @@ export interface Reply<T> {
   /** One result for each entry, or the failure of the whole request. */
   results: (T | Failure)[] | Failure;
   status?: number;
-  /** A load balancer made an earlier attempt, which the results do not cover. */
+  /** The transport or a load balancer resent the request. The results cover only the last copy. */
   retried?: boolean;
   retryAfterMs?: number;
 }
@@ -40,7 +42,21 @@ export class Transport {
   }
 
   /** Sends the entries to one address. The promise never rejects. */
-  async send<T>(address: string, route: Route<T>, entries: string[], signal: AbortSignal): Promise<Reply<T>> {
+  async send<T>(address: Address, route: Route<T>, entries: string[], signal: AbortSignal): Promise<Reply<T>> {
+    address.requestStarted();
+    let reply = await this.#roundTrip(address.url, route, entries, signal);
+    if (isBrokenConnection(reply)) {
+      // A gateway may have forgotten all idle connections, and fetch offers no way to close them.
+      // But it uses the first free slot of its pool, and the slot that just failed will reconnect.
+      // Resend before another request takes that slot. Every write has an ID, so this is safe.
+      reply = await this.#roundTrip(address.url, route, entries, signal);
+      reply.retried = true;
+    }
+    address.requestEnded(reply.status !== undefined);
+    return reply;
+  }
+
+  async #roundTrip<T>(address: string, route: Route<T>, entries: string[], signal: AbortSignal): Promise<Reply<T>> {
     const body = route.body?.(entries.join(','));
     const headers: Record<string, string> = {};
     if (this.#token) headers.Authorization = `Bearer ${this.#token}`;
@@ -52,26 +68,29 @@ export class Transport {
       const method = body ? 'POST' : 'GET';
       const response = await this.#fetch(address + route.target, { method, headers, body, signal, redirect: 'manual' });
       const text = await readBody(response.body);
+      const { status } = response;
       return {
-        results: decode(route, text, entries.length) ?? this.#unrecognized(address, response.status, text),
-        status: response.status,
+        results: decode(route, status, text, entries.length) ?? this.#foreign(address, status, text),
+        status,
         retried: response.headers.get('Quipu-Retried') !== null,
         retryAfterMs: 1000 * Number(response.headers.get('Retry-After')) || 0,
       };
     } catch (error) {
-      const cause = error instanceof Error && error.cause ? error.cause : error; // fetch only says "fetch failed"
+      // fetch only says "fetch failed". Under Jest, its errors are from another realm, and fail instanceof.
+      const cause = (error as Error | undefined)?.cause ?? error;
       const message = `no response from ${address}: ${cause}`;
       return { results: new Failure(classify(cause), new NotAppliedError('unavailable', message, { cause })) };
     }
   }
 
-  /** Classifies a response that is damaged, or comes from a proxy. */
-  #unrecognized(address: string, status: number, text: string): Failure {
+  /** Classifies a foreign response. A gateway can answer with any status after Quipu has applied a write. */
+  #foreign(address: string, status: number, text: string): Failure {
     const redacted = this.#token ? text.replaceAll(this.#token, '[token]') : text;
     const message = `unexpected response from ${address}: status ${status}: ${redacted.slice(0, MAX_QUOTED_LENGTH)}`;
-    if (status < 300 || status >= 500) return new Failure('unknown', new NotAppliedError('unavailable', message));
-    const kind = status === 408 || status === 429 ? 'temporary' : 'refused';
-    return new Failure(kind, new NotAppliedError(STATUS_CODES[status] ?? 'invalid', message));
+    const defaultCode = status >= 300 && status < 500 ? 'invalid' : 'unavailable';
+    const error = new NotAppliedError(STATUS_CODES[status] ?? defaultCode, message);
+    const retryable = status === 408 || status === 429 || status >= 500;
+    return new Failure(retryable ? 'unknown' : 'blocked', error, status);
   }
 }
 
@@ -86,11 +105,13 @@ async function readBody(body: unknown): Promise<string> {
   return Buffer.concat(chunks).toString();
 }
 
-/** Decodes a response if it is Quipu's. The status does not matter, because a failed atomic batch has results too. */
-function decode<T>(route: Route<T>, text: string, count: number): Reply<T>['results'] | undefined {
+/** Decodes a response if it is Quipu's. Results can have any status, because a failed atomic batch has them too. */
+function decode<T>(route: Route<T>, status: number, text: string, count: number): Reply<T>['results'] | undefined {
   try {
     const body: unknown = JSON.parse(text);
-    if (isProblem(body)) return decodeProblem(body);
+    decodeMilliseconds(body);
+    // A gateway that fetches its error page from Quipu sends a 404 problem with another status.
+    if (isProblem(body)) return body.status === status ? decodeProblem(body) : undefined;
     const results = route.decode(body);
     return results.length === count ? results : undefined;
   } catch {
@@ -98,13 +119,29 @@ function decode<T>(route: Route<T>, text: string, count: number): Reply<T>['resu
   }
 }
 
+/** Converts fields such as ttlMs to numbers, in place. They arrive as strings, like amounts. */
+function decodeMilliseconds(value: unknown): void {
+  if (typeof value !== 'object' || value === null) return;
+  const object = value as Record<string, unknown>;
+  for (const field of Object.keys(object)) {
+    if (field.endsWith('Ms')) object[field] = Number(object[field]);
+    else if (field !== 'labels') decodeMilliseconds(object[field]);
+  }
+}
+
+function isBrokenConnection({ results }: Reply<unknown>): boolean {
+  if (!(results instanceof Failure) || !results.maybeApplied) return false;
+  const { code = '' } = (results.error.cause ?? {}) as NodeJS.ErrnoException;
+  return BROKEN_CONNECTION.has(code);
+}
+
 /** Classifies a network error. The outcome is unknown unless the error proves that nothing was sent. */
 function classify(error: unknown): Failure['kind'] {
-  if (error instanceof AggregateError) {
+  const { code = '', syscall, message, errors } = (error ?? {}) as NodeJS.ErrnoException & AggregateError;
+  if (Array.isArray(errors) && errors.length > 0) {
     // The host has several IP addresses.
-    return error.errors.every((each) => classify(each) === 'unreachable') ? 'unreachable' : 'unknown';
+    return errors.every((each) => classify(each) === 'unreachable') ? 'unreachable' : 'unknown';
   }
-  const { code = '', syscall, message } = (error ?? {}) as NodeJS.ErrnoException;
   if (syscall === 'connect' || syscall === 'getaddrinfo' || code === 'UND_ERR_CONNECT_TIMEOUT') return 'unreachable';
   // fetch refuses the ports of some other protocols, such as 6000.
   return TLS_MISMATCH.test(code) || message === 'bad port' ? 'misconfigured' : 'unknown';

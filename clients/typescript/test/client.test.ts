@@ -3,6 +3,7 @@ import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { after, before, test } from 'node:test';
 import { inspect } from 'node:util';
+import { runInNewContext } from 'node:vm';
 import {
   BatchError,
   Client,
@@ -75,7 +76,7 @@ test('arguments that would be changed or ignored are refused before sending', as
     quipu.add('n', 1, { id: '' }),
     quipu.addItems('s', 'ann' as never),
     quipu.add('n', 1, { timeoutMs: Infinity }),
-    quipu.add('n', 1, { key: 'k' } as never),
+    quipu.add('n', 1, { tenant: 't' } as never),
     quipu.batch([{ op: 'add', name: 'n' }], { id: 'k' } as never),
   ];
   await Promise.all(calls.map((call) => assert.rejects(call, { name: 'NotAppliedError', code: 'invalid' })));
@@ -108,6 +109,58 @@ test('an event counts 1 only if its item is omitted', async () => {
   }
   await quipu.sendEvents([{ name: 'n' }]);
   assert.equal(await quipu.get('n'), '1');
+});
+
+test('a missing or odd value is an error that names its field', async (t) => {
+  const spy = t.mock.fn(fetch);
+  const quipu = connect(spy);
+  const quota = { name: 'q', step: 'total', limit: 1 } as const;
+  const calls: [string[], (fields: object) => Promise<unknown>][] = [
+    [['subject', 'labels', 'time'], (fields) => quipu.sendEvents([{ name: 'n', ...fields }])],
+    [['subject', 'labels', 'from', 'to', 'step', 'by', 'top'], (fields) => quipu.usage('n', fields)],
+    [['plan'], (labels) => quipu.sendEvents([{ name: 'n', labels: { ...labels } }])],
+    [['plan'], (labels) => quipu.usage('n', { labels: { ...labels } })],
+    [['plan'], (labels) => quipu.usage('n', { labels: { plan: ['pro', ...Object.values(labels)] } })],
+    [['prefix', 'minShare'], (fields) => collect(quipu.quotas(fields))],
+    [['lower', 'upper', 'ttlMs'], (fields) => quipu.add('n', 1, fields)],
+    [['atomic'], (fields) => quipu.batch([{ op: 'add', name: 'n' }], fields)],
+    [['ttlMs'], (fields) => quipu.reserve([quota], 1, fields)],
+    [['amount', 'startDate'], (fields) => quipu.checkQuota({ ...quota, ...fields })],
+    [['tenant'], async (fields) => new Client(fields)],
+  ];
+  const values = runInNewContext('[undefined, null, NaN, new Date(NaN), new Map(), Promise.resolve(), () => {}]');
+  for (const [fields, call] of calls) {
+    for (const field of fields) {
+      const want = { code: 'invalid', message: new RegExp(`^(label )?${field} `) };
+      for (const value of values) await assert.rejects(call({ [field]: value }), want);
+    }
+  }
+  await assert.rejects(quipu.usage('n', { subject: '' }), /subject must be/);
+  await assert.rejects(quipu.usage('n', { labels: { 'a=b': 'c' } }), /label a=b/);
+  // @ts-expect-error: the server requires a limit
+  await assert.rejects(quipu.checkQuota({ name: 'q', step: 'total' }), /limit must be/);
+  assert.equal(spy.mock.callCount(), 0);
+});
+
+test('dates and objects can come from another realm', async () => {
+  const quipu = connect();
+  const { time, labels } = runInNewContext("({ time: new Date(), labels: { plan: 'pro' } })");
+  time.setUTCMinutes(0, 0, 0);
+  await quipu.sendEvents([{ name: 'n', time, labels }]);
+  assert.equal((await quipu.usage('n', { from: time, labels })).rows[0]?.value, '1');
+});
+
+test('milliseconds are numbers, except in labels', async () => {
+  const quipu = connect();
+  const [result] = await quipu.batch([{ op: 'add', name: 'c', ttlMs: 3_600_000 }]);
+  const [counter] = await collect(quipu.counters());
+  const denial = await failure(QuotaExceededError, quipu.consume([{ name: 'q', step: 'year', limit: 1 }], 2));
+  const values: (number | undefined)[] = [result?.ttlMs, result?.expireAtMs, counter?.ttlMs, denial.quota.resetInMs];
+  assert.ok(values.every(Number.isInteger), inspect(values));
+
+  const labels = { ttlMs: '5' };
+  await quipu.sendEvents([{ name: 'n', labels }]);
+  assert.deepEqual((await quipu.usage('n', { by: '*' })).rows[0]?.labels, labels);
 });
 
 test('a time limit must be a number', () => {

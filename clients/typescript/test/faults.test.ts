@@ -1,9 +1,12 @@
 // Tests retries and shared requests, by injecting faults between the client and a real node.
 import assert from 'node:assert/strict';
 import { getEventListeners, once } from 'node:events';
-import { createServer } from 'node:http';
-import type { AddressInfo } from 'node:net';
-import { after, before, test } from 'node:test';
+import { createServer, type RequestListener } from 'node:http';
+import type { AddressInfo, Socket } from 'node:net';
+import { json } from 'node:stream/consumers';
+import { after, before, type TestContext, test } from 'node:test';
+import { setImmediate } from 'node:timers/promises';
+import { runInNewContext } from 'node:vm';
 import {
   BatchError,
   Client,
@@ -37,8 +40,20 @@ function connect(...faults: Fetch[]) {
   return { quipu, requests, sizes };
 }
 
-function problem(code: string, outcome = 'not_applied') {
-  return { type: `urn:quipu:problem:${code}`, title: code, outcome, retryable: true };
+function problem(code: string, status: number, outcome = 'not_applied') {
+  return { type: `urn:quipu:problem:${code}`, title: code, status, outcome, retryable: status >= 429 };
+}
+
+function respond(status: number, body = ''): Fetch {
+  return async () => new Response(body, { status });
+}
+
+/** Starts an HTTP server, and returns its address. */
+async function serve(t: TestContext, listener: RequestListener): Promise<string> {
+  const server = createServer(listener);
+  await once(server.listen(0, '127.0.0.1'), 'listening');
+  t.after(() => server.close());
+  return `127.0.0.1:${(server.address() as AddressInfo).port}`;
 }
 
 function afterApplying(fault: Fetch): Fetch {
@@ -53,7 +68,7 @@ function occupy(quipu: Client) {
   return Promise.all([quipu.add('other', 1), quipu.add('other', 1)]);
 }
 
-const busy: Fetch = async () => Response.json(problem('busy'), { status: 429 });
+const busy: Fetch = async () => Response.json(problem('busy', 429), { status: 429 });
 const retriedByProxy: Fetch = async (url, init) => {
   const { body, status } = await fetch(url, init);
   return new Response(body, { status, headers: { 'Quipu-Retried': 'true' } });
@@ -67,11 +82,12 @@ const writes: Record<string, (quipu: Client) => Promise<unknown>> = {
 const total = async (quipu: Client) => Number(await quipu.get('n')) + Number((await quipu.checkQuota(quota)).used);
 const ambiguous: Record<string, Fetch> = {
   'no response': () => Promise.reject(new Error('reset')),
-  'a truncated response': async () => new Response('[{"outcome":"app'),
-  'too few results': async (url) => new Response(url.includes('/v1/batch') ? '[]' : '{"results":[]}'),
-  'empty results': async (url) => new Response(url.includes('/v1/batch') ? '[{}]' : '{"results":[{}]}'),
-  "a proxy's 503": async () => new Response('down', { status: 503 }),
-  'the outcome unknown': async () => Response.json(problem('unknown', 'unknown'), { status: 504 }),
+  'a truncated response': async () => new Response(new ReadableStream({ pull: (body) => body.error() })),
+  "a proxy's 408": respond(408),
+  "a proxy's 429": respond(429),
+  "a proxy's 503": respond(503),
+  "Quipu's 404 as a proxy's error page": respond(502, JSON.stringify(problem('not-found', 404))),
+  'the outcome unknown': async () => Response.json(problem('unknown', 504, 'unknown'), { status: 504 }),
 };
 
 for (const [name, fault] of Object.entries(ambiguous)) {
@@ -102,15 +118,37 @@ test('a refusal is certain after overload, after a failure to connect, and for a
   await failure(QuotaExceededError, connect(retriedByProxy).quipu.checkQuota({ ...quota, amount: 1001 }));
 });
 
+test('a failure to connect is recognized in an error from another realm', async () => {
+  const refused = "Object.assign(new Error(), { syscall: 'connect' })";
+  for (const cause of [refused, `new AggregateError([${refused}])`]) {
+    const error = runInNewContext(`new TypeError('fetch failed', { cause: ${cause} })`);
+    await failure(QuotaExceededError, connect(() => Promise.reject(error)).quipu.consume([quota], 1001));
+  }
+});
+
+test('other foreign responses end the call, and leave a write unknown', async () => {
+  const codes = { 200: 'unavailable', 302: 'invalid', 403: 'forbidden', 404: 'invalid', 413: 'too-large' };
+  for (const [status, code] of Object.entries(codes)) {
+    const message = new RegExp(`status ${status}`);
+    for (const body of ['<html>', '[]', '[{}]', '{"results":[]}', '{"results":[{}]}']) {
+      const foreign = respond(Number(status), body);
+      for (const write of Object.values(writes)) {
+        await assert.rejects(write(connect(foreign).quipu), { outcome: 'unknown', message });
+      }
+      await assert.rejects(connect(foreign).quipu.get('n'), { outcome: 'not_applied', code, message });
+    }
+  }
+});
+
 test('each write of a batch keeps its outcome, and applied writes are not resent', async () => {
   const results = [
     { outcome: 'applied', value: '1' },
-    { error: problem('unknown', 'unknown') },
-    { error: problem('busy') },
+    { error: problem('unknown', 504, 'unknown') },
+    { error: problem('busy', 429) },
   ];
   const { quipu, sizes } = connect(
     async () => Response.json(results),
-    async () => new Response('', { status: 403 }),
+    respond(403, JSON.stringify(problem('forbidden', 403))),
   );
   const error = await failure(BatchError, quipu.batch(times(3, () => ({ op: 'add', name: 'n' }))));
   assert.equal(error.outcome, 'unknown');
@@ -119,11 +157,9 @@ test('each write of a batch keeps its outcome, and applied writes are not resent
 });
 
 test('a change of items that is unknown can be repeated with its ID', async () => {
-  const { quipu } = connect(
-    afterApplying(async () => new Response()),
-    async () => new Response('', { status: 403 }),
-  );
-  const { id } = await failure(UnknownOutcomeError, quipu.addItems('s', ['a', 'b']));
+  const { quipu } = connect(afterApplying(respond(502)), respond(403));
+  const { id, message } = await failure(UnknownOutcomeError, quipu.addItems('s', ['a', 'b']));
+  assert.match(message, /status 403/);
   assert.equal(await quipu.addItems('s', ['a', 'b'], { id }), 2);
 });
 
@@ -143,18 +179,52 @@ test('items get the same IDs as in the other libraries', async () => {
   assert.equal(await quipu.addItems('s', ['a', 'b'], { id: 'x'.repeat(128) }), 2);
 });
 
-test('a closed connection is unknown, and a redirect is not followed', async (t) => {
+test('a redirect is not followed', async (t) => {
+  const servers = await serve(t, (request, response) => {
+    response.writeHead(307, { Location: node.url + request.url }).end();
+  });
+  await assert.rejects(new Client({ servers }).add('n', 1), { outcome: 'unknown', status: 307 });
+});
+
+test('after a closed connection, a refusal is unknown', async (t) => {
   let requests = 0;
-  const server = createServer((request, response) => {
+  const servers = await serve(t, (request, response) => {
     requests++;
     if (requests === 1) request.socket.destroy();
-    else response.writeHead(307, { Location: node.url + request.url }).end();
+    else response.writeHead(403).end(JSON.stringify(problem('forbidden', 403)));
   });
-  await once(server.listen(0, '127.0.0.1'), 'listening');
-  t.after(() => server.close());
-  const quipu = new Client({ servers: `http://127.0.0.1:${(server.address() as AddressInfo).port}` });
-  const error = await failure(UnknownOutcomeError, quipu.add('n', 1));
-  assert.match(String(error.cause), /status 307/);
+  const error = await failure(UnknownOutcomeError, new Client({ servers }).add('n', 1));
+  assert.ok(error.cause instanceof NotAppliedError);
+});
+
+test('a call meets at most one of the connections that a gateway has forgotten', async (t) => {
+  const sockets = new Set<Socket>();
+  let forgotten = new Set<Socket>();
+  const lost: string[] = [];
+  const servers = await serve(t, async (request, response) => {
+    const operations = (await json(request)) as { name: string }[];
+    sockets.add(request.socket);
+    if (forgotten.has(request.socket)) {
+      lost.push(...operations.map(({ name }) => name));
+      request.socket.resetAndDestroy();
+    } else {
+      response.writeHead(200, { Connection: 'keep-alive', 'Keep-Alive': 'timeout=600' });
+      response.end(JSON.stringify(operations.map(() => ({ outcome: 'applied', value: '1' }))));
+    }
+  });
+  const quipu = new Client({ servers, attemptTimeoutMs: 30_000 });
+  await Promise.all(times(100, () => quipu.get('n')));
+  await setImmediate(); // lets the last connections become idle
+  forgotten = new Set(sockets);
+
+  const calls = [];
+  for (let i = 0; i < 50; i++) {
+    calls.push(quipu.add(`add ${i}`, 1), quipu.get(`get ${i}`));
+    await setImmediate();
+  }
+  await Promise.all(calls);
+  assert.ok(lost.length > 0);
+  assert.deepEqual(lost, [...new Set(lost)]);
 });
 
 for (const [name, write] of Object.entries(writes)) {
@@ -169,11 +239,7 @@ for (const [name, write] of Object.entries(writes)) {
 }
 
 test('shared requests are small, and each call gets its own result after a lost response', async () => {
-  const { quipu, requests } = connect(
-    fetch,
-    fetch,
-    afterApplying(async () => new Response()),
-  );
+  const { quipu, requests } = connect(fetch, fetch, afterApplying(respond(502)));
   const values = await Promise.all(times(100, (i) => quipu.add('é'.repeat(250) + i, i)));
   assert.deepEqual(values, times(100, String));
   assert.ok(requests.every(({ body = '' }) => Buffer.byteLength(body) <= 32 * 1024));
@@ -210,7 +276,7 @@ test('a batch must not read a name before it writes it', async () => {
 });
 
 test('a malformed call does not affect the others in its request', async () => {
-  for (const shared of [fetch, retriedByProxy]) {
+  for (const shared of [fetch, retriedByProxy, respond(413)]) {
     const { quipu, sizes } = connect(fetch, fetch, shared);
     const outcome = shared === fetch ? 'not_applied' : 'unknown';
     await Promise.all([

@@ -2,6 +2,7 @@ import assert from 'node:assert/strict';
 import { cpSync, existsSync, mkdirSync, readFileSync, symlinkSync, writeFileSync } from 'node:fs';
 import { basename, join } from 'node:path';
 import { after, before, test } from 'node:test';
+import { build } from 'esbuild';
 import { type Node, PACKAGE, run, startNode, tempDir } from './helpers.js';
 
 let node: Node;
@@ -49,4 +50,36 @@ test("the README's commands install the package from a clone, and its examples w
   const { stdout } = await run(process.execPath, ['readme.mjs'], { cwd, env });
   const comments = [...program.matchAll(/console\.log.*; \/\/ (.*)/g)].map((match) => match[1]);
   assert.deepEqual(stdout.trim().split('\n'), comments);
+});
+
+test('import and require give the same classes, also in an ESM bundle', async () => {
+  const cwd = tempDir();
+  mkdirSync(join(cwd, 'node_modules'));
+  symlinkSync(PACKAGE, join(cwd, 'node_modules/quipu-client'));
+  symlinkSync(join(PACKAGE, 'node_modules/ioredis'), join(cwd, 'node_modules/ioredis'));
+  const program = `
+    import assert from 'node:assert';
+    import { Redis } from 'ioredis';
+    import { Client, NotAppliedError } from 'quipu-client';
+    import { once } from 'quipu-client/ioredis';
+    import Required from './required.cjs';
+    assert.equal(Required, NotAppliedError);
+    const redis = once(new Redis(${node.redisPort}, '127.0.0.1'));
+    assert.throws(() => redis.watch('n'), NotAppliedError);
+    await redis.set('bundle', 1);
+    await redis.quit();
+    console.log(await new Client({ servers: '${node.url}' }).add('bundle', 1));`;
+  writeFileSync(join(cwd, 'main.mjs'), program);
+  writeFileSync(join(cwd, 'required.cjs'), "module.exports = require('quipu-client').NotAppliedError;");
+  await build({
+    entryPoints: [join(cwd, 'main.mjs')],
+    outfile: join(cwd, 'bundle.mjs'),
+    bundle: true,
+    platform: 'node',
+    format: 'esm',
+    external: ['ioredis'],
+  });
+  for (const file of ['main.mjs', 'bundle.mjs']) {
+    assert.equal((await run(process.execPath, [file], { cwd })).stdout, '2\n');
+  }
 });

@@ -1,0 +1,109 @@
+// These tests have a process of their own, because their fake clock would disturb real connections.
+import assert from 'node:assert/strict';
+import { type TestContext, test } from 'node:test';
+import { setImmediate } from 'node:timers/promises';
+import { Client, type ClientOptions, type Fetch, UnknownOutcomeError } from 'quipu-client';
+import { failure, hang, times } from './helpers.js';
+
+const ok: Fetch = async () => Response.json([{ outcome: 'applied', value: '1' }]);
+const busy: Fetch = async () => new Response('', { status: 429 });
+
+/** Returns a client of the hosts a and b, whose first requests go to the given functions. */
+function connect(t: TestContext, faults: Fetch[], options: ClientOptions = {}) {
+  t.mock.timers.enable({ apis: ['setTimeout', 'Date'] });
+  t.mock.method(performance, 'now', () => Date.now());
+  t.mock.method(Math, 'random', () => 0);
+  const requests: string[] = [];
+  const quipu = new Client({
+    servers: ['http://a', 'http://b'],
+    fetch(url, init) {
+      requests.push(`${new URL(url).host}@${Date.now()}`);
+      return (faults.shift() ?? ok)(url, init);
+    },
+    ...options,
+  });
+
+  async function advance(ms: number) {
+    await setImmediate();
+    for (let i = 0; i < ms; i++) {
+      t.mock.timers.tick(1);
+      await setImmediate();
+    }
+  }
+
+  async function addAndCancel(ms: number) {
+    const controller = new AbortController();
+    const call = assert.rejects(quipu.add('n', 1, { signal: controller.signal }));
+    await advance(ms);
+    controller.abort();
+    await call;
+  }
+
+  return { quipu, advance, addAndCancel, log: () => requests.join(' ') };
+}
+
+test('retries rotate through the addresses and back off until the deadline', async (t) => {
+  const faults = times(4, () => [hang, busy]).flat();
+  const { quipu, advance, log } = connect(t, faults, { timeoutMs: 100, attemptTimeoutMs: 20 });
+  const ended = failure(UnknownOutcomeError, quipu.add('n', 1)).then(() => Date.now());
+  await advance(200);
+  assert.equal(log(), 'a@0 b@20 a@25 b@45 a@55 b@75 a@95');
+  assert.equal(await ended, 100);
+});
+
+test('a foreign response that ends a call moves the client', async (t) => {
+  const { quipu, log } = connect(t, [async () => new Response('', { status: 404 })]);
+  await assert.rejects(quipu.get('n'));
+  await quipu.get('n');
+  assert.equal(log(), 'a@0 b@0');
+});
+
+test('cancellations move the client after 100 ms of silence, excluding idle time', async (t) => {
+  const { quipu, advance, addAndCancel, log } = connect(t, [hang, hang, hang, hang]);
+  for (let i = 0; i < 4; i++) {
+    await addAndCancel(30);
+    await advance(170);
+  }
+  await quipu.get('n');
+  assert.equal(log(), 'a@0 a@200 a@400 a@600 b@800');
+});
+
+test('a deadline does not move the client while other calls get answers', async (t) => {
+  const { quipu, advance, log } = connect(t, [hang]);
+  const slow = assert.rejects(quipu.get('n', { timeoutMs: 200 }));
+  for (const ms of [150, 50]) {
+    await advance(ms);
+    await quipu.get('n');
+  }
+  await slow;
+  assert.equal(log(), 'a@0 a@150 a@200');
+});
+
+test('a call that was never sent does not move the client', async (t) => {
+  const { quipu, advance, addAndCancel, log } = connect(t, [hang, hang]);
+  times(2, () => quipu.add('n', 1));
+  await advance(200);
+  await addAndCancel(10);
+  await quipu.get('n');
+  assert.equal(log(), 'a@0 a@0 a@210');
+});
+
+test('a late failure does not move a client that has left the address and returned', async (t) => {
+  const { quipu, advance, log } = connect(t, [hang, busy, busy], { attemptTimeoutMs: 50 });
+  await Promise.all([quipu.get('n'), quipu.get('n'), advance(60)]);
+  await quipu.get('n');
+  assert.equal(log(), 'a@0 a@0 b@0 a@5 a@50 a@60');
+});
+
+for (const [name, options, want] of [
+  ['gets half of the time', { timeoutMs: 400 }, 'a@0 b@200 b@400'],
+  ['does not move the client if it is short', { timeoutMs: 40 }, 'a@0 b@20 a@400'],
+  ['gets all the time with one address', { timeoutMs: 400, servers: 'http://a' }, 'a@0 a@400'],
+] as const) {
+  test(`the first attempt of a write ${name}`, async (t) => {
+    const { quipu, advance, log } = connect(t, [hang], options);
+    await Promise.allSettled([quipu.add('n', 1), advance(400)]);
+    await quipu.get('n');
+    assert.equal(log(), want);
+  });
+}
