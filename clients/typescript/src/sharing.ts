@@ -1,8 +1,9 @@
-// Lets concurrent calls share requests. An attempt joins the queue of its address, tenant and route. It is sent at once
-// unless that queue already has MAX_IN_FLIGHT requests. The waiting attempts leave together when a request ends, when
-// they fill a request, or after MAX_WAIT_MS.
+// Lets concurrent calls share requests. An attempt joins the queue of its address, tenant and route.
+// The waiting attempts leave together when maySend allows it, when they fill a request, or after
+// MAX_WAIT_MS. A lone attempt leaves at once.
 //
 // This layer knows nothing about retries or deadlines. Each call handles those for itself, in retry.ts.
+import { setImmediate } from 'node:timers/promises';
 import type { Address } from './address.js';
 import { Failure, type Route } from './routes.js';
 import type { Reply, Transport } from './transport.js';
@@ -31,10 +32,56 @@ export class Attempt<T> {
   }
 }
 
-interface Queue<T> {
-  waiting: Set<Attempt<T>>;
-  inFlight: number;
-  timer?: NodeJS.Timeout | undefined;
+class Queue<T> {
+  readonly #waiting = new Set<Attempt<T>>();
+  #timer: NodeJS.Timeout | undefined;
+  #requestsInFlight = 0;
+  #callsInFlight = 0;
+  /** The number of answered requests whose callers are resuming. They still count as in flight. */
+  #resuming = 0;
+
+  constructor(
+    readonly send: (group: Attempt<T>[]) => Promise<void>,
+    readonly onIdle: () => void,
+  ) {}
+
+  add(attempt: Attempt<T>): void {
+    if (!fits([...this.#waiting, attempt])) void this.#flush();
+    this.#waiting.add(attempt);
+    attempt.leave = () => this.#waiting.delete(attempt);
+    if (this.#maySend()) void this.#flush();
+    else this.#timer ??= setTimeout(() => this.#flush(), MAX_WAIT_MS);
+  }
+
+  #maySend(): boolean {
+    if (this.#requestsInFlight >= MAX_IN_FLIGHT || this.#resuming > 0) return false;
+    // A small request does not follow a large one, because it costs nearly as much.
+    return 2 * this.#waiting.size >= this.#callsInFlight;
+  }
+
+  async #flush(): Promise<void> {
+    clearTimeout(this.#timer);
+    this.#timer = undefined;
+    if (this.#waiting.size === 0) return;
+    const group = [...this.#waiting];
+    this.#waiting.clear();
+
+    this.#requestsInFlight++;
+    this.#callsInFlight += group.length;
+    await this.send(group);
+    if (group.length > 1 || this.#waiting.size > 0) {
+      // Let the callers resume. Otherwise, their next calls would just miss the next request.
+      this.#resuming++;
+      await setImmediate();
+      this.#resuming--;
+    }
+    this.#requestsInFlight--;
+    this.#callsInFlight -= group.length;
+
+    // A request beyond the limit passes on its slot, because the others may be hung.
+    if (this.#requestsInFlight >= MAX_IN_FLIGHT || this.#maySend()) void this.#flush();
+    if (this.#requestsInFlight === 0) this.onIdle();
+  }
 }
 
 export class Dispatcher {
@@ -51,35 +98,18 @@ export class Dispatcher {
     if (alone || !route.shareKey || !fits([attempt])) {
       void this.#send(address, route, [attempt]);
     } else {
-      this.#enqueue(address, route, attempt);
+      this.#queue(address, route).add(attempt);
     }
     return attempt;
   }
 
-  #enqueue<T>(address: Address, route: Route<T>, attempt: Attempt<T>): void {
+  #queue<T>(address: Address, route: Route<T>): Queue<T> {
     const key = `${address.url} ${route.shareKey}`;
-    const queue = (this.#queues.get(key) ?? { waiting: new Set(), inFlight: 0 }) as Queue<T>; // the key determines T
-    this.#queues.set(key, queue);
-
-    const flush = () => {
-      clearTimeout(queue.timer);
-      queue.timer = undefined;
-      if (queue.waiting.size === 0) return;
-      const group = [...queue.waiting];
-      queue.waiting.clear();
-      queue.inFlight++;
-      void this.#send(address, route, group).then(() => {
-        queue.inFlight--;
-        flush();
-        if (queue.inFlight === 0) this.#queues.delete(key);
-      });
-    };
-
-    if (!fits([...queue.waiting, attempt])) flush();
-    queue.waiting.add(attempt);
-    attempt.leave = () => queue.waiting.delete(attempt);
-    if (queue.inFlight < MAX_IN_FLIGHT) flush();
-    else queue.timer ??= setTimeout(flush, MAX_WAIT_MS);
+    if (!this.#queues.has(key)) {
+      const send = (group: Attempt<T>[]) => this.#send(address, route, group);
+      this.#queues.set(key, new Queue(send, () => this.#queues.delete(key)));
+    }
+    return this.#queues.get(key) as Queue<T>; // the key determines T
   }
 
   async #send<T>(address: Address, route: Route<T>, group: Attempt<T>[]): Promise<void> {

@@ -307,6 +307,7 @@ test('a call that is canceled after sending is unknown, and only the last one ab
   const controllers = times(2, () => new AbortController());
   const calls = controllers.map(({ signal }) => failure(UnknownOutcomeError, quipu.add('n', 1, { signal })));
   await others;
+  await setImmediate();
   for (const [i, controller] of controllers.entries()) {
     assert.equal(requests[2]?.signal.aborted, false);
     controller.abort();

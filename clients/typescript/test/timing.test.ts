@@ -107,3 +107,41 @@ for (const [name, options, want] of [
     assert.equal(log(), want);
   });
 }
+
+/** Returns a client whose requests take 10 ms, and the number of calls in each. */
+function connectWithLatency(t: TestContext) {
+  const sizes: number[] = [];
+  const fetch: Fetch = async (_, { body = '' }) => {
+    const { length } = JSON.parse(body);
+    sizes.push(length);
+    await new Promise((resolve) => setTimeout(resolve, 10));
+    return Response.json(times(length, () => ({ outcome: 'applied', value: '1' })));
+  };
+  return { ...connect(t, [], { fetch }), sizes };
+}
+
+test('callers that were answered together leave together', async (t) => {
+  const { quipu, advance, sizes } = connectWithLatency(t);
+  const callers = times(32, async () => {
+    for (let i = 0; i < 3; i++) await quipu.add('n', 1);
+  });
+  await Promise.all([...callers, advance(60)]);
+  assert.deepEqual(sizes, [1, 1, 32, 32, 30]);
+});
+
+test('a second request needs half as many calls as are in flight', async (t) => {
+  const { quipu, advance, sizes } = connectWithLatency(t);
+  const calls = times(12, () => quipu.add('n', 1));
+  await advance(15);
+  calls.push(...times(5, () => quipu.add('n', 1)));
+  assert.deepEqual(sizes, [1, 1, 10, 5]);
+  await Promise.all([...calls, advance(20)]);
+});
+
+test('each call of a lone caller leaves at once', async (t) => {
+  const { quipu, log } = connect(t, []);
+  await quipu.add('n', 1);
+  const second = quipu.add('n', 1);
+  assert.equal(log(), 'a@0 a@0');
+  await second;
+});
