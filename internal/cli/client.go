@@ -52,7 +52,8 @@ func send(ctx context.Context, cl *client.Client, method, path string) (io.ReadC
 	path, _, _ = strings.Cut(path, "?")
 	const maxErrorBytes = 1 << 20
 	var problem quipu.Problem
-	if json.NewDecoder(io.LimitReader(resp.Body, maxErrorBytes)).Decode(&problem) != nil || problem.Detail == "" {
+	err = json.NewDecoder(io.LimitReader(resp.Body, maxErrorBytes)).Decode(&problem)
+	if err != nil || problem.Detail == "" || int(problem.Status) != resp.StatusCode {
 		return nil, &quipu.Error{Code: quipu.CodeInvalid, Message: fmt.Sprintf("%s %s: %s", method, path, resp.Status)}
 	}
 	return nil, fmt.Errorf("%s %s: %w", method, path, problemError{problem})

@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"crypto/x509"
@@ -16,6 +17,7 @@ import (
 	"github.com/quipudb/quipu/clients/go/client"
 	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/network/tlsconfig"
+	"github.com/quipudb/quipu/internal/tool/admin"
 )
 
 // trustFlags say how to verify a server's certificate.
@@ -147,7 +149,7 @@ func (e endpoint) explain(err error) error {
 	if err == nil {
 		return nil
 	}
-	if remedy := e.remedy(lastFailure(err)); remedy != "" {
+	if remedy := e.remedy(admin.LastFailure(err)); remedy != "" {
 		err = fmt.Errorf("%w\n%s", err, remedy)
 	}
 	if !errors.Is(err, client.ErrNoServer) {
@@ -160,22 +162,14 @@ func (e endpoint) explain(err error) error {
 	return &exitError{exitNoServer, err}
 }
 
-// lastFailure returns the error of the last attempt if err is an unknown outcome, and otherwise err.
-func lastFailure(err error) error {
-	if batch, ok := errors.AsType[*client.BatchError](err); ok {
-		err = errors.Join(batch.Errs...)
-	}
-	if unknown, ok := errors.AsType[*quipu.UnknownError](err); ok {
-		return unknown.Cause
-	}
-	return err
-}
-
 func (e endpoint) remedy(err error) string {
 	_, unknownCA := errors.AsType[x509.UnknownAuthorityError](err)
 	_, wrongName := errors.AsType[x509.HostnameError](err)
 	_, unverified := errors.AsType[*tls.CertificateVerificationError](err)
 	switch {
+	case admin.IsForeignRefusal(err):
+		remedy := fmt.Sprintf("this response is not from Quipu: check --%s, and any proxy in between", e.serverFlag)
+		return cmp.Or(e.tlsRemedy(), remedy)
 	case errors.Is(err, quipu.ErrUnauthenticated) && e.tokenFlags == tokenFlags{}:
 		return "pass a token in QUIPU_TOKEN or with --token-file"
 	case errors.Is(err, quipu.ErrUnauthenticated):
@@ -193,11 +187,18 @@ func (e endpoint) remedy(err error) string {
 	case errors.Is(err, client.ErrNoServer), wasInterrupted(err):
 		return "" // do not wait for a hung server again
 	case errors.Is(err, quipu.ErrInvalid), errors.Is(err, quipu.ErrNotReady), errors.Is(err, quipu.ErrUnknown):
-		if host := e.findTLSServer(); host != "" {
-			return fmt.Sprintf("the server requires TLS: use --%s https://%s, and --tls-ca for a private CA", e.serverFlag, host)
-		}
+		return e.tlsRemedy()
 	}
 	return ""
+}
+
+// tlsRemedy returns "" unless a server that is addressed with http requires TLS.
+func (e endpoint) tlsRemedy() string {
+	host := e.findTLSServer()
+	if host == "" {
+		return ""
+	}
+	return fmt.Sprintf("the server requires TLS: use --%s https://%s, and --tls-ca for a private CA", e.serverFlag, host)
 }
 
 // wasInterrupted reports whether a context ended the last attempt of a call, as opposed to the wait between attempts.

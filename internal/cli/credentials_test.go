@@ -177,3 +177,16 @@ func TestTLSRemedyAfterRetries(t *testing.T) {
 		}
 	}
 }
+
+func TestForeignResponse(t *testing.T) {
+	other := httptest.NewServer(http.NotFoundHandler())
+	defer other.Close()
+	secure := httptest.NewTLSServer(nil)
+	defer secure.Close()
+	for _, command := range []string{"get n", "add n", "items add a b"} {
+		for _, want := range []string{"status 404", "not from Quipu: check --server"} {
+			expectExit(t, command+" --server "+other.URL, 1, want)
+		}
+		expectExit(t, command+" --server "+secure.Listener.Addr().String(), 1, "requires TLS")
+	}
+}

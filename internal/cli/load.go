@@ -12,6 +12,7 @@ import (
 	"github.com/quipudb/quipu/clients/go/client"
 	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/api/httpapi"
+	"github.com/quipudb/quipu/internal/tool/admin"
 )
 
 const (
@@ -177,7 +178,7 @@ func (l *eventLoader) flush(ctx context.Context) error {
 
 // record adds the result of a line's event to the totals. It returns an error if the request failed, and not only the event.
 func (l *eventLoader) record(line int, result client.EventResult) error {
-	rejection, rejected := errors.AsType[*client.EventError](lastFailure(result.Err))
+	rejection, rejected := errors.AsType[*client.EventError](admin.LastFailure(result.Err))
 	switch {
 	case result.Duplicate:
 		l.totals.Duplicates++

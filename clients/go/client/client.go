@@ -32,12 +32,14 @@ type Config struct {
 	// Tenant is used for operations that do not specify one (default [quipu.DefaultTenant]).
 	Tenant string
 	// HTTPClient, if not nil, replaces the default HTTP client. It cannot be combined with TLS.
+	// Its idle connections are closed when a request gets no response.
 	HTTPClient *http.Client
 	// Timeout limits a call, including all retries (default 30s). After a timeout, the error reports
 	// whether the outcome is unknown or not applied.
 	Timeout time.Duration
 	// AttemptTimeout limits one HTTP request (default 7s). It should be longer than the server's
-	// deadline, so that the server has time to report the outcome.
+	// deadline, so that the server has time to report the outcome. With several servers, the first
+	// attempt of a write that can be retried also gets at most half of the call's time.
 	AttemptTimeout time.Duration
 	// FailFast makes a call fail as soon as a connection attempt to every server has failed, instead
 	// of retrying until Timeout.

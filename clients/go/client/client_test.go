@@ -3,6 +3,7 @@ package client_test
 import (
 	"context"
 	"errors"
+	"fmt"
 	"net/http"
 	"net/http/httptest"
 	"strings"
@@ -151,7 +152,7 @@ func TestNoServer(t *testing.T) {
 
 	// If one server responds and the other is down, the error comes from the server that responded.
 	unready := serve(t, http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
-		http.Error(w, `{"type":"urn:quipu:problem:no-majority"}`, http.StatusServiceUnavailable)
+		http.Error(w, problem(503, "no-majority"), http.StatusServiceUnavailable)
 	}))
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
@@ -165,29 +166,60 @@ func TestNoServer(t *testing.T) {
 	}
 }
 
-// TestErrorResponses checks how the client classifies malformed responses and errors from Quipu or a
-// proxy.
+// problem returns the body of an error response from Quipu.
+func problem(status int, code string) string {
+	return fmt.Sprintf(`{"type":"%s%s","status":%d}`, quipu.ProblemPrefix, code, status)
+}
+
+func TestForeignResponses(t *testing.T) {
+	bodies := []string{
+		"", "<html>", "[]", "[null]", `[{"outcome":"other"}]`, `[{"error":{"code":5}}]`, problem(409, "overflow"),
+	}
+	for status, readCode := range map[int]quipu.Code{
+		200: quipu.CodeNotReady, 202: quipu.CodeNotReady, 302: quipu.CodeInvalid, 401: quipu.CodeUnauthenticated,
+		403: quipu.CodeForbidden, 404: quipu.CodeInvalid, 413: quipu.CodeTooLarge,
+	} {
+		for _, body := range bodies {
+			testSharing(t, threeServers, func(s *sharingTest) {
+				write := s.add()
+				s.expectRequestAt("a").response <- response(status, body)
+				writeErr := s.expectCode(write, quipu.CodeUnknown)
+
+				read := pendingCall{err: make(chan error, 1)}
+				go func() { read.err <- errorOf(s.client.Get(s.Context(), "n")) }()
+				s.expectRequestAt("b").response <- response(status, body)
+				for _, err := range []error{writeErr, s.expectCode(read, readCode)} {
+					if want := fmt.Sprint("status ", status); !strings.Contains(err.Error(), want) {
+						s.Errorf("got %q, want it to contain %q", err, want)
+					}
+				}
+				s.succeedAt("c")
+			})
+		}
+	}
+	for _, status := range []int{408, 429, 500, 502} {
+		for _, body := range bodies {
+			testSharing(t, threeServers, func(s *sharingTest) {
+				write := s.add()
+				s.expectRequestAt("a").response <- response(status, body)
+				s.expectRequestAt("b").response <- response(403, problem(403, "forbidden"))
+				s.expectCode(write, quipu.CodeUnknown)
+			})
+		}
+	}
+}
+
+// TestErrorResponses checks how the client classifies Quipu's errors.
 func TestErrorResponses(t *testing.T) {
 	for _, row := range []struct {
 		status int
 		body   string
 		want   error
 	}{
-		{200, "<html>", quipu.ErrUnknown},
-		{200, "[]", quipu.ErrUnknown},
-		{200, `[{"outcome":"from the future"}]`, quipu.ErrUnknown},
-		{200, "[null]", quipu.ErrUnknown},
-		{202, "accepted", quipu.ErrUnknown},
-		{408, "timeout", quipu.ErrUnknown},
-		{413, "too large", quipu.ErrTooLarge},
-		{503, `{"type":"urn:quipu:problem:not-ready","outcome":"unknown"}`, quipu.ErrUnknown},
-		{502, "bad gateway", quipu.ErrUnknown},
-		{429, "slow down", quipu.ErrBusy},
-		{403, "forbidden", quipu.ErrForbidden},
-		{405, "method not allowed", quipu.ErrInvalid},
-		{400, `{"type":"urn:quipu:problem:overflow","detail":"x"}`, quipu.ErrOverflow},
-		{500, `{"type":"urn:quipu:problem:new","detail":"x"}`, quipu.ErrUnknown},
-		{503, `{"type":"urn:quipu:problem:not-ready","detail":"x"}`, quipu.ErrNotReady},
+		{503, `{"type":"urn:quipu:problem:not-ready","status":503,"outcome":"unknown"}`, quipu.ErrUnknown},
+		{400, problem(400, "overflow"), quipu.ErrOverflow},
+		{500, problem(500, "new"), quipu.ErrUnknown},
+		{503, problem(503, "not-ready"), quipu.ErrNotReady},
 	} {
 		ctx, cancel := context.WithCancel(context.Background())
 		server := serve(t, http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {

@@ -72,5 +72,5 @@ func (r *EventResult) decode(payload []byte) error {
 		r.Duplicate = j.Status == quipu.EventDuplicate
 		return nil
 	}
-	return transport.Malformed(payload)
+	return transport.ErrMalformed
 }

@@ -179,10 +179,10 @@ func (r *Result) decode(payload []byte) error {
 		Error   *quipu.Problem `json:"error"`
 	}{Result: r}
 	switch err := json.Unmarshal(payload, &j); {
-	case err == nil && j.Error != nil:
+	case err == nil && j.Error != nil && j.Error.IsQuipu():
 		return j.Error.Err()
 	case err == nil && j.Outcome == quipu.Applied.String():
 		return nil
 	}
-	return transport.Malformed(payload)
+	return transport.ErrMalformed
 }

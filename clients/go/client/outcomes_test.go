@@ -15,15 +15,19 @@ import (
 )
 
 // scriptedHandler serves the given responses in order, and then repeats the last one. Each response is
-// a space-separated list of result codes, an HTTP status, or "lost" to close the connection.
+// a space-separated list of result codes, an HTTP status with an optional problem code, or "lost" to
+// close the connection.
 func scriptedHandler(attempts *atomic.Int32, responses []string) http.HandlerFunc {
 	return func(w http.ResponseWriter, _ *http.Request) {
 		response := responses[min(int(attempts.Add(1)), len(responses))-1]
-		status := 0
+		status, code := 0, ""
 		if response == "lost" {
 			panic(http.ErrAbortHandler)
-		} else if n, _ := fmt.Sscan(response, &status); n == 1 {
+		} else if n, _ := fmt.Sscan(response, &status, &code); n > 0 {
 			w.WriteHeader(status)
+			if code != "" {
+				fmt.Fprint(w, problem(status, code))
+			}
 			return
 		}
 		var rows []string
@@ -57,12 +61,14 @@ func TestMixedOutcomes(t *testing.T) {
 		{true, "ok deadline, ok ok", "ok unknown"}, // too many results
 		{true, "deadline unknown, deadline deadline", "deadline unknown"},
 		{true, "ok deadline, lost", "ok unknown"},
-		{true, "ok deadline, 429", "ok busy"},
-		{true, "ok deadline, 403", "ok forbidden"},
-		{true, "ok unknown, 403", "ok unknown"},
+		{true, "ok deadline, 429 busy", "ok busy"},
+		{true, "ok deadline, 429", "ok unknown"},
+		{false, "429", "unknown unknown"},
+		{true, "ok deadline, 403 forbidden", "ok forbidden"},
+		{true, "ok unknown, 403 forbidden", "ok unknown"},
 		{true, "lost, ok out-of-bounds", "ok unknown"},
-		{true, "lost, 403", "unknown unknown"},
-		{true, "deadline deadline, 403", "forbidden forbidden"},
+		{true, "lost, 403 forbidden", "unknown unknown"},
+		{true, "deadline deadline, 403 forbidden", "forbidden forbidden"},
 		{false, "deadline unknown", "deadline unknown"},
 		{false, "unknown deadline", "unknown deadline"},
 		{false, "ok deadline, ok", "ok ok"},

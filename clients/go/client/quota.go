@@ -83,13 +83,16 @@ type quotaResult struct {
 func (r *quotaResult) decode(payload []byte) error {
 	*r = quotaResult{}
 	if json.Unmarshal(payload, r) != nil {
-		return transport.Malformed(payload)
+		return transport.ErrMalformed
 	}
 	if r.Error == nil {
 		if r.Consumption.Quotas == nil && r.Reservation.Quotas == nil {
-			return transport.Malformed(payload)
+			return transport.ErrMalformed
 		}
 		return nil
+	}
+	if !r.Error.IsQuipu() {
+		return transport.ErrMalformed
 	}
 	err := r.Error.Err()
 	if err.Code == quipu.CodeQuotaExceeded {

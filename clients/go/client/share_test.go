@@ -329,11 +329,15 @@ func TestSharedRequestEndsWithLastCall(t *testing.T) {
 }
 
 func TestRefusedCallsAreResentAlone(t *testing.T) {
+	const foreign = "<html>"
 	const tooLarge = `{"error":{"type":"urn:quipu:problem:too-large"}}`
 	for body, status := range map[string]int{
-		`{"type":"urn:quipu:problem:invalid"}`: 400, "forbidden": 403, "too large": 413, "[" + tooLarge + "," + tooLarge + "]": 413,
+		problem(400, "invalid"): 400, foreign: 413, "[" + tooLarge + "," + tooLarge + "]": 413,
 	} {
 		for retried, want := range map[string]quipu.Code{"": quipu.CodeInvalid, "true": quipu.CodeUnknown} {
+			if body == foreign {
+				want = quipu.CodeUnknown
+			}
 			testSharing(t, client.Config{}, func(s *sharingTest) {
 				good, bad, shared := s.sendPair()
 				refusal := response(status, body)
@@ -343,7 +347,7 @@ func TestRefusedCallsAreResentAlone(t *testing.T) {
 					if r.ops[0] == shared.ops[0] {
 						r.succeed()
 					} else {
-						r.response <- response(http.StatusBadRequest, "")
+						r.response <- response(400, problem(400, "invalid"))
 					}
 				}
 				s.expectCode(good, quipu.CodeOK)
@@ -355,34 +359,18 @@ func TestRefusedCallsAreResentAlone(t *testing.T) {
 
 // TestSharedFailure checks that each call retries with its ID on the next server, and remembers an unknown outcome.
 func TestSharedFailure(t *testing.T) {
-	for status, want := range map[int]quipu.Code{429: quipu.CodeForbidden, 502: quipu.CodeUnknown, 200: quipu.CodeUnknown} {
+	for status, want := range map[int]quipu.Code{429: quipu.CodeForbidden, 502: quipu.CodeUnknown} {
 		testSharing(t, client.Config{Servers: []string{"a:1", "b:1"}}, func(s *sharingTest) {
 			a, b, shared := s.sendPair()
-			shared.response <- response(status, `[{"outcome":"applied"}]`) // one result is missing
+			shared.response <- response(status, problem(429, "busy"))
 			for _, r := range s.expectRequests(1, 1) {
 				if r.Host != "b:1" || !slices.Contains(shared.ops, r.ops[0]) {
 					s.Errorf("got %v at %s, want one of %v at b:1", r.ops, r.Host, shared.ops)
 				}
-				r.response <- response(http.StatusForbidden, "")
+				r.response <- response(403, problem(403, "forbidden"))
 			}
 			s.expectCode(a, want)
 			s.expectCode(b, want)
 		})
 	}
-}
-
-func TestCanceledCallsLeaveHungServer(t *testing.T) {
-	testSharing(t, client.Config{Servers: []string{"a:1", "b:1"}}, func(s *sharingTest) {
-		var hosts []string
-		for _, wait := range []time.Duration{time.Millisecond, time.Second, 0} {
-			call := s.add()
-			hosts = append(hosts, s.expectRequests(1)[0].URL.Hostname())
-			time.Sleep(wait)
-			call.cancel()
-			s.expectCode(call, quipu.CodeUnknown)
-		}
-		if want := []string{"a", "a", "b"}; !slices.Equal(hosts, want) {
-			s.Errorf("got requests to %v, want %v", hosts, want)
-		}
-	})
 }

@@ -3,7 +3,6 @@ package client_test
 import (
 	"crypto/tls"
 	"errors"
-	"fmt"
 	"net/http"
 	"strings"
 	"sync/atomic"
@@ -27,7 +26,8 @@ func TestAccessDenied(t *testing.T) {
 			requests int64
 			outcome  quipu.Outcome
 		}{
-			"first attempt": {1, quipu.NotApplied}, "from a proxy": {1, quipu.NotApplied}, "after 429": {2, quipu.NotApplied},
+			"first attempt": {1, quipu.NotApplied}, "from a proxy": {1, quipu.Unknown},
+			"after 429":             {2, quipu.NotApplied},
 			"after a lost response": {2, quipu.Unknown}, "after a load balancer's retry": {1, quipu.Unknown},
 		} {
 			var requests atomic.Int64
@@ -39,14 +39,14 @@ func TestAccessDenied(t *testing.T) {
 				case history == "from a proxy":
 					http.Error(w, "denied", status)
 				case history == "after 429" && first:
-					http.Error(w, "busy", http.StatusTooManyRequests)
+					http.Error(w, problem(429, "busy"), http.StatusTooManyRequests)
 				case history == "after a lost response" && first:
 					panic(http.ErrAbortHandler)
 				case history == "after a load balancer's retry":
 					w.Header().Set("Quipu-Retried", "true")
 					fallthrough
 				default:
-					http.Error(w, fmt.Sprintf(`{"type":"%s%v"}`, quipu.ProblemPrefix, denial.Code), status)
+					http.Error(w, problem(status, denial.Code.String()), status)
 				}
 			}))
 			for name, write := range writes {

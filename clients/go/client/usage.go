@@ -5,6 +5,7 @@ import (
 	"iter"
 	"net/http"
 	"net/url"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -25,6 +26,7 @@ type UsageQuery struct {
 	// Subject, if not nil, selects the events of one subject.
 	Subject *string
 	// Labels selects the series that have, for each name, one of the listed values. "" matches an absent label.
+	// A name without values is an error.
 	Labels map[string][]string
 	// By lists the labels to keep. "*" keeps all labels, and "subject" gives each subject its own rows. Series that differ
 	// only in other labels are combined.
@@ -33,6 +35,25 @@ type UsageQuery struct {
 	Top int
 	// Kind is "counter" or "set". It is needed only if Name has history of both kinds.
 	Kind string
+}
+
+// validate rejects missing values, and those that would change their meaning in a URL.
+func (q *UsageQuery) validate() error {
+	if q.Subject != nil && *q.Subject == "" {
+		return quipu.Invalid("subject", "is empty")
+	}
+	if slices.Contains(q.By, "") {
+		return quipu.Invalid("by", "has an empty element")
+	}
+	for name, values := range q.Labels {
+		if len(values) == 0 {
+			return quipu.Invalid("labels", "has no value for %q", name)
+		}
+		if strings.Contains(name, "=") {
+			return quipu.Invalid("labels", "has the invalid name %q", name)
+		}
+	}
+	return nil
 }
 
 func (q *UsageQuery) values() url.Values {
@@ -46,9 +67,6 @@ func (q *UsageQuery) values() url.Values {
 		values.Set("subject", *q.Subject)
 	}
 	for name, labelValues := range q.Labels {
-		if len(labelValues) == 0 { // the server rejects this; without it, every series would match
-			values.Add("label", name)
-		}
 		for _, value := range labelValues {
 			values.Add("label", name+"="+value)
 		}
@@ -65,6 +83,9 @@ func (q *UsageQuery) values() url.Values {
 // Usage returns a whole usage report, which it fetches in pages. The report is exact for its range, and never stale. If
 // the stored periods cannot give an exact answer, the error matches [quipu.ErrInvalid] and names the nearest valid bounds.
 func (c *Client) Usage(ctx context.Context, q UsageQuery) (quipu.Usage, error) {
+	if err := q.validate(); err != nil {
+		return quipu.Usage{}, err
+	}
 	pages, err := c.usagePages(ctx, &q)
 	if err != nil {
 		return quipu.Usage{}, err

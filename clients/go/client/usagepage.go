@@ -16,8 +16,7 @@ const maxPendingPages = 4
 // usagePages returns all pages of a report, in order.
 //
 // Decoding a page takes longer than fetching it, so the next page is requested as soon as its
-// cursor is known. That cursor is only a hint: the rest of the response may be malformed, and the
-// retry may end at another row. A page is used only if the decoded page before it has its cursor.
+// cursor is known.
 func (c *Client) usagePages(ctx context.Context, q *UsageQuery) ([]quipu.Usage, error) {
 	var pages []quipu.Usage
 	pending := []*pageFetch{c.fetchPage(ctx, q, "")}
@@ -43,8 +42,7 @@ func (c *Client) usagePages(ctx context.Context, q *UsageQuery) ([]quipu.Usage, 
 		if next == "" {
 			return pages, nil
 		}
-		if len(pending) == 0 || pending[0].cursor != next {
-			cancelFetches(pending)
+		if len(pending) == 0 {
 			pending = []*pageFetch{c.fetchPage(ctx, q, next)}
 		}
 	}
@@ -52,9 +50,8 @@ func (c *Client) usagePages(ctx context.Context, q *UsageQuery) ([]quipu.Usage, 
 
 // pageFetch is a goroutine that fetches and decodes one page of a report.
 type pageFetch struct {
-	cursor string
 	cancel context.CancelFunc
-	hint   chan string   // receives the likely cursor of the next page
+	hint   chan string   // receives the cursor of the next page, if it precedes the rows
 	done   chan struct{} // closed when page and err are final
 	page   quipu.Usage
 	err    error
@@ -66,7 +63,7 @@ func (c *Client) fetchPage(ctx context.Context, q *UsageQuery, cursor string) *p
 		query.Set("cursor", cursor)
 	}
 	ctx, cancel := context.WithCancel(ctx)
-	f := &pageFetch{cursor: cursor, cancel: cancel, hint: make(chan string, 1), done: make(chan struct{})}
+	f := &pageFetch{cancel: cancel, hint: make(chan string, 1), done: make(chan struct{})}
 	go func() {
 		defer close(f.done)
 		defer cancel()
@@ -89,10 +86,7 @@ func (f *pageFetch) decode(payload []byte) error {
 		return err
 	}
 	if cursor != "" {
-		select {
-		case f.hint <- cursor:
-		default: // an earlier attempt has left a hint
-		}
+		f.hint <- cursor
 	}
 	const typicalRowBytes = 100
 	f.page = quipu.Usage{Rows: make([]quipu.UsageRow, 0, len(payload)/typicalRowBytes)}

@@ -60,33 +60,30 @@ func TestUsageFailsWithLaterPage(t *testing.T) {
 	}
 }
 
-// TestUsageRetriesMalformedPage checks that the next page is requested early, and is discarded if
-// its cursor came from a malformed response.
-func TestUsageRetriesMalformedPage(t *testing.T) {
-	for retry, want := range map[string]string{
-		`{"cursor":"right","rows":[{"subject":"a"}]}`: "ab",
-		`{"rows":[{"subject":"a"}]}`:                  "a",
+func TestUsageFailsWithMalformedPage(t *testing.T) {
+	pages := map[string]string{"": `{"cursor":"next","rows":[{"value":true}]}`, "next": `{"rows":[]}`}
+	report, err := readReport(t, func(cursor string) string { return pages[cursor] })
+	if !errors.Is(err, quipu.ErrNotReady) || report.Rows != nil {
+		t.Errorf("got %+v, %v; want only ErrNotReady", report, err)
+	}
+}
+
+func TestUsageRejectsMissingFilters(t *testing.T) {
+	for field, queries := range map[string][]client.UsageQuery{
+		"subject": {{Subject: new(string)}},
+		"by":      {{By: []string{""}}},
+		"labels": {
+			{Labels: map[string][]string{"model": nil}},
+			{Labels: map[string][]string{"model": {}}},
+			{Labels: map[string][]string{"model=a": {"b"}}},
+		},
 	} {
-		var attempts atomic.Int64
-		requestedEarly := make(chan struct{})
-		report, err := readReport(t, func(cursor string) string {
-			switch {
-			case cursor == "right":
-				return `{"rows":[{"subject":"b"}]}`
-			case cursor == "wrong":
-				close(requestedEarly)
-				return `{"rows":[{"subject":"y"}]}`
-			case attempts.Add(1) == 1:
-				return `{"cursor":"wrong","rows":[{"subject":"x"},{"value":true}]}`
+		for _, q := range queries {
+			_, err := newUnusedClient(t).Usage(t.Context(), q)
+			var e *quipu.Error
+			if !errors.As(err, &e) || e.Code != quipu.CodeInvalid || e.Field != field {
+				t.Errorf("%+v: got %v, want ErrInvalid for %s", q, err, field)
 			}
-			select {
-			case <-requestedEarly:
-			case <-t.Context().Done():
-			}
-			return retry
-		})
-		if got := subjectsOf(report); err != nil || got != want {
-			t.Errorf("got %q, %v; want %q", got, err, want)
 		}
 	}
 }

@@ -28,6 +28,9 @@ type Problem struct {
 	Backup string `json:"backup,omitempty" doc:"The ID of a backup that is newer than the data."`
 }
 
+// IsQuipu reports whether p has one of Quipu's types. A proxy can send problems of its own.
+func (p *Problem) IsQuipu() bool { return strings.HasPrefix(p.Type, ProblemPrefix) }
+
 // Err returns p as an error. An unrecognized type has the code [CodeUnknown], which is the safe assumption.
 func (p *Problem) Err() *Error {
 	e := &Error{Code: CodeUnknown, Message: p.Detail, Field: p.Field}

@@ -17,8 +17,6 @@ import (
 const (
 	initialBackoff = 10 * time.Millisecond
 	maxBackoff     = time.Second
-	// slowAttempt is the time after which a canceled attempt counts against its server.
-	slowAttempt = 100 * time.Millisecond
 )
 
 // Request describes a request, apart from its body.
@@ -63,8 +61,8 @@ type Entry struct {
 	ID string
 	// AtMostOnce forbids a retry once the entry may have been applied. It is for writes without an ID.
 	AtMostOnce bool
-	// Decode receives the entry's result in each attempt. It returns nil only if the entry succeeded, and an error from
-	// [Malformed] if it does not understand the result.
+	// Decode receives the entry's result in each attempt. It returns nil only if the entry succeeded, and
+	// [ErrMalformed] if it does not understand the result.
 	Decode func(result []byte) error
 	// Err is set by [Transport.DoBatch]. It is a [*quipu.UnknownError] if the entry failed but may have been applied.
 	Err error
@@ -75,8 +73,8 @@ type Entry struct {
 // Text receives a response of [Transport.Do] that is not JSON.
 type Text string
 
-// DecodeFunc receives the response of each successful attempt of [Transport.Do]. If it fails, the
-// response counts as malformed.
+// DecodeFunc receives the successful response of [Transport.Do], at most once. If it fails, the
+// response counts as foreign.
 type DecodeFunc func(payload []byte) error
 
 // Do sends a request that is safe to repeat. It encodes body, and decodes a successful response into response, unless they
@@ -90,15 +88,15 @@ func (t *Transport) Do(ctx context.Context, r Request, body, response any) (err 
 	}
 	e.Decode = func(payload []byte) error {
 		if r.ResponseField != "" && !hasField(payload, r.ResponseField) {
-			return Malformed(payload)
+			return ErrMalformed
 		}
 		if decodeResponse(payload, response) != nil {
-			return Malformed(payload)
+			return ErrMalformed
 		}
 		return nil
 	}
 	target := t.target(&r)
-	t.call(ctx, []*Entry{e}, func(ctx context.Context, server string, _ []*Entry) reply {
+	t.call(ctx, []*Entry{e}, func(ctx context.Context, server *server, _ []*Entry) reply {
 		reply, payload := t.send(ctx, server, target, &r, e.Body)
 		if reply.err != nil && r.Problem != nil {
 			_ = json.Unmarshal(payload, r.Problem) // reply.err describes any other body
@@ -135,7 +133,7 @@ func (t *Transport) DoBatch(ctx context.Context, b *Batch) {
 		entries[i] = &b.Entries[i]
 	}
 	target := t.target(&b.Request)
-	t.call(ctx, entries, func(ctx context.Context, server string, pending []*Entry) reply {
+	t.call(ctx, entries, func(ctx context.Context, server *server, pending []*Entry) reply {
 		m := message{server: server, target: target, request: b.Request, field: b.Field, proxyMayRetry: b.ProxyMayRetry}
 		for _, e := range pending {
 			m.bodies = append(m.bodies, e.Body)
@@ -148,7 +146,7 @@ func (t *Transport) DoBatch(ctx context.Context, b *Batch) {
 }
 
 // attemptFunc sends the pending entries of a call to one server.
-type attemptFunc func(ctx context.Context, server string, pending []*Entry) reply
+type attemptFunc func(ctx context.Context, server *server, pending []*Entry) reply
 
 // call sets the Err of each entry, with the outcome of all attempts together.
 func (t *Transport) call(ctx context.Context, entries []*Entry, attempt attemptFunc) {
@@ -179,10 +177,13 @@ func (t *Transport) retry(ctx context.Context, pending []*Entry, attempt attempt
 		InitialInterval: initialBackoff, MaxInterval: maxBackoff, Multiplier: 2, RandomizationFactor: 0.5,
 	}
 	dialFailures, tlsMismatches := 0, 0 // consecutive
+	position := t.rotation.current.Load()
+	timeout := t.firstAttemptTimeout(ctx, pending)
 	for n := 1; ; n++ {
-		index, start := t.current.Load(), time.Now()
-		attemptCtx, cancel := context.WithTimeout(ctx, t.config.AttemptTimeout)
-		reply := attempt(attemptCtx, t.servers[index%uint32(len(t.servers))], pending)
+		start := time.Now()
+		attemptCtx, cancel := context.WithTimeout(ctx, timeout)
+		reply := attempt(attemptCtx, t.rotation.at(position), pending)
+		reply.cutShort = reply.status == 0 && attemptCtx.Err() != nil && time.Since(start) < t.config.AttemptTimeout
 		cancel()
 
 		dialFailures = countStreak(dialFailures, errors.Is(reply.err, ErrNoServer))
@@ -190,23 +191,19 @@ func (t *Transport) retry(ctx context.Context, pending []*Entry, attempt attempt
 		allUnreachable := dialFailures >= len(t.servers)
 		// Keep the errors from a reachable server, unless every server has since become unreachable.
 		failure := reply.err
-		if n == 1 || dialFailures == 0 || allUnreachable || reply.proxyRetried {
+		if n == 1 || dialFailures == 0 || allUnreachable || reply.repeated {
 			failure = record(pending, reply)
 		}
 		// Reads and rejected writes are sent again too, because they may depend on a write that failed temporarily.
 		pending = slices.DeleteFunc(pending, func(e *Entry) bool { return e.IsWrite && e.Err == nil })
 		maybeApplied := slices.ContainsFunc(pending, func(e *Entry) bool { return e.maybeApplied })
-		switch {
-		case failure == nil:
+		if failure == nil {
 			return nil
-		case errors.Is(ctx.Err(), context.Canceled) && time.Since(start) < slowAttempt:
-			return ctx.Err()
 		}
-
-		// Switch to the next server, unless a concurrent call already has. This also happens if ctx has ended, or impatient
-		// callers would never leave a server that hangs.
-		t.current.CompareAndSwap(index, index+1)
+		t.handleFailure(ctx, position, reply)
 		switch {
+		case !isTemporary(failure):
+			return nil
 		case slices.ContainsFunc(pending, func(e *Entry) bool { return e.AtMostOnce && e.maybeApplied }),
 			allUnreachable && t.config.FailFast,
 			tlsMismatches >= len(t.servers) && !maybeApplied: // waiting does not fix a configuration
@@ -223,21 +220,62 @@ func (t *Transport) retry(ctx context.Context, pending []*Entry, attempt attempt
 		if ctx.Err() != nil {
 			return ctx.Err()
 		}
+		position = max(position+1, t.rotation.current.Load())
+		timeout = t.config.AttemptTimeout
 	}
 }
 
-// record stores the results of one attempt in its entries. It returns a temporary failure, if there was one.
+// firstAttemptTimeout leaves a write half of its time for another server. Otherwise one hung server
+// would make the outcome unknown.
+func (t *Transport) firstAttemptTimeout(ctx context.Context, entries []*Entry) time.Duration {
+	writes := slices.ContainsFunc(entries, func(e *Entry) bool { return e.IsWrite })
+	atMostOnce := slices.ContainsFunc(entries, func(e *Entry) bool { return e.AtMostOnce })
+	if len(t.servers) == 1 || !writes || atMostOnce {
+		return t.config.AttemptTimeout
+	}
+	deadline, _ := ctx.Deadline()
+	return min(t.config.AttemptTimeout, time.Until(deadline)/2)
+}
+
+// handleFailure keeps later attempts, of any call, from failing in the same way as r.
+func (t *Transport) handleFailure(ctx context.Context, position uint64, r reply) {
+	if r.unsent {
+		return
+	}
+	// An impatient caller says nothing about a server that answers others.
+	serverFailed := !r.cutShort || t.rotation.at(position).isSilent()
+	if serverFailed {
+		t.rotation.leave(position)
+	}
+	// A gateway that has forgotten this connection has probably forgotten the idle ones too.
+	unanswered := r.status == 0 && errors.Is(r.err, quipu.ErrUnknown)
+	mayRetry := ctx.Err() == nil
+	if unanswered && (serverFailed || mayRetry) {
+		t.CloseIdle()
+	}
+}
+
+// record stores the results of one attempt in its entries. It returns a temporary failure or the
+// error of a foreign response, if there was one.
 func record(entries []*Entry, reply reply) (failure error) {
 	for i, e := range entries {
 		e.Err = reply.err
 		if e.Err == nil {
 			e.Err = e.Decode(reply.results[i])
 		}
+		if e.Err == nil {
+			continue
+		}
+		if errors.Is(e.Err, ErrMalformed) { // the other results cannot be trusted either
+			reply.err = foreignError(reply.status, reply.results[i])
+			return record(entries, reply)
+		}
 		// A rejection describes only a proxy's last attempt. But a proxy repeats a write without an ID only if that is safe.
-		if e.IsWrite && (errors.Is(e.Err, quipu.ErrUnknown) || reply.proxyRetried && !e.AtMostOnce) {
+		repeated := reply.repeated && !e.AtMostOnce
+		if e.IsWrite && (errors.Is(e.Err, quipu.ErrUnknown) || isForeign(e.Err) || repeated) {
 			e.maybeApplied = true
 		}
-		if e.Err != nil && isTemporary(e.Err) {
+		if isTemporary(e.Err) || isForeign(e.Err) {
 			failure = e.Err
 		}
 	}

@@ -72,11 +72,12 @@ func isVisibleASCII(s string) bool {
 
 // message is the entries that one attempt sends.
 type message struct {
-	server, target string
-	request        Request
-	field          string // see Batch.Field
-	proxyMayRetry  bool   // see Batch.ProxyMayRetry
-	bodies         [][]byte
+	server        *server
+	target        string
+	request       Request
+	field         string // see Batch.Field
+	proxyMayRetry bool   // see Batch.ProxyMayRetry
+	bodies        [][]byte
 }
 
 func (m *message) size() (n int) {
@@ -88,11 +89,13 @@ func (m *message) size() (n int) {
 
 // reply is the result of one attempt.
 type reply struct {
-	err          error             // the failure of the whole attempt
-	results      []json.RawMessage // one for each entry, if err is nil
-	status       int               // 0 if there was no complete response
-	retryAfter   time.Duration
-	proxyRetried bool // a proxy made an earlier attempt, whose outcome is unknown
+	err        error             // the failure of the whole attempt
+	results    []json.RawMessage // one for each entry, if err is nil
+	status     int               // 0 if there was no complete response
+	retryAfter time.Duration
+	repeated   bool // a proxy or a shared request made an earlier attempt, whose outcome is unknown
+	unsent     bool // the context ended before the attempt contacted the server
+	cutShort   bool // the call stopped waiting for a response before Config.AttemptTimeout
 }
 
 // sendEntries sends m as one request.
@@ -112,29 +115,35 @@ func (t *Transport) sendEntries(ctx context.Context, m message) reply {
 	if json.Unmarshal(payload, into) == nil && len(response.Results) == len(m.bodies) {
 		reply.results, reply.err = response.Results, nil // a failed batch has results too
 	} else if reply.err == nil {
-		reply.err = Malformed(payload)
+		reply.err = foreignError(reply.status, payload)
 	}
 	return reply
 }
 
 // send makes one request. It returns a reply without results, and the body of the response.
-func (t *Transport) send(ctx context.Context, server, target string, r *Request, body []byte) (reply, []byte) {
-	resp, err := t.roundTrip(ctx, server, target, r, body)
+func (t *Transport) send(ctx context.Context, s *server, target string, r *Request, body []byte) (reply, []byte) {
+	if ctx.Err() != nil {
+		return reply{err: notSent(ctx.Err()), unsent: true}, nil
+	}
+	s.addOutstanding(1)
+	defer s.addOutstanding(-1)
+	resp, err := t.roundTrip(ctx, s.url, target, r, body)
 	if err != nil {
 		return reply{err: err}, nil
 	}
 	defer resp.Body.Close()
 	payload, err := io.ReadAll(io.LimitReader(resp.Body, maxResponseBytes))
 	if err != nil {
-		return reply{err: unknown("incomplete response from "+server, err)}, nil
+		return reply{err: unknown("incomplete response from "+s.url, err)}, nil
 	}
+	s.resetSilence()
 	if r.MaxAge != nil {
 		if age := seconds(resp.Header, "Age"); age > *r.MaxAge {
-			message := fmt.Sprintf("data from %s is up to %v old: the limit is %v", server, age, *r.MaxAge)
+			message := fmt.Sprintf("data from %s is up to %v old: the limit is %v", s.url, age, *r.MaxAge)
 			return reply{err: &quipu.Error{Code: quipu.CodeNotReady, Message: message}}, nil
 		}
 	}
-	reply := reply{status: resp.StatusCode, proxyRetried: resp.Header.Get("Quipu-Retried") != ""}
+	reply := reply{status: resp.StatusCode, repeated: resp.Header.Get("Quipu-Retried") != ""}
 	if resp.StatusCode != http.StatusOK {
 		reply.err, reply.retryAfter = statusError(resp.StatusCode, payload), seconds(resp.Header, "Retry-After")
 	}
@@ -225,7 +234,11 @@ func (t *Transport) Open(ctx context.Context, method, path string) (*http.Respon
 		case resp.StatusCode == http.StatusUnauthorized, resp.StatusCode == http.StatusForbidden:
 			defer resp.Body.Close()
 			payload, _ := io.ReadAll(io.LimitReader(resp.Body, maxResponseBytes)) // the status is enough
-			return nil, statusError(resp.StatusCode, payload)
+			err := statusError(resp.StatusCode, payload)
+			if isForeign(err) && method != http.MethodGet {
+				return nil, &quipu.UnknownError{Cause: err}
+			}
+			return nil, err
 		default:
 			return resp, nil
 		}

@@ -32,7 +32,10 @@ type sharer struct {
 	queues map[queueKey]*queue // those with a request in flight
 }
 
-type queueKey struct{ server, target, shareKey string }
+type queueKey struct {
+	server           *server
+	target, shareKey string
+}
 
 type queue struct {
 	key      queueKey
@@ -77,14 +80,14 @@ func (s *sharer) share(ctx context.Context, shareKey string, m message) reply {
 
 	select {
 	case <-ctx.Done():
-		return reply{err: s.leave(g, self, ctx.Err())}
+		return s.leave(g, self, ctx.Err())
 	case shared := <-self.reply:
 		if !shared.isRefusal() {
 			return shared
 		}
 		// The whole request was refused, perhaps because of another member.
 		alone := s.send(ctx, m)
-		alone.proxyRetried = alone.proxyRetried || shared.proxyRetried
+		alone.repeated = alone.repeated || shared.repeated || isForeign(shared.err)
 		return alone
 	}
 }
@@ -116,20 +119,20 @@ func (s *sharer) join(q *queue, m *member) *group {
 	return g
 }
 
-// leave removes a member whose context has ended, and returns the error of its attempt.
-func (s *sharer) leave(g *group, m *member, cause error) error {
+// leave removes a member whose context has ended, and returns the result of its attempt.
+func (s *sharer) leave(g *group, m *member, cause error) reply {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	g.members = slices.DeleteFunc(g.members, func(other *member) bool { return other == m })
 	if g.abort == nil {
 		g.entries -= len(m.message.bodies)
 		g.bytes -= m.message.size()
-		return notSent(cause)
+		return reply{err: notSent(cause), unsent: true}
 	}
 	if len(g.members) == 0 {
 		g.abort()
 	}
-	return unknown("no response from "+m.message.server, cause)
+	return reply{err: unknown("no response from "+m.message.server.url, cause)}
 }
 
 // finish records the end of a request.

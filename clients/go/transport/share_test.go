@@ -36,6 +36,7 @@ func TestSharerUnderLoad(t *testing.T) {
 				return reply{err: unknown("aborted", ctx.Err())}
 			}
 		}
+		address := new(server)
 		var wg sync.WaitGroup
 		for i := range 1000 {
 			wg.Go(func() {
@@ -43,7 +44,7 @@ func TestSharerUnderLoad(t *testing.T) {
 				ctx, cancel := context.WithTimeout(t.Context(), randomDelay())
 				defer cancel()
 				id := strconv.Itoa(i)
-				m := message{bodies: slices.Repeat([][]byte{[]byte(id)}, 1+i%5)}
+				m := message{server: address, bodies: slices.Repeat([][]byte{[]byte(id)}, 1+i%5)}
 				switch r := s.share(ctx, strconv.Itoa(i%3), m); {
 				case errors.Is(r.err, quipu.ErrNotReady):
 					notApplied.Store(id, true)

@@ -2,7 +2,7 @@
 // and determines the outcome of each write. Applications use package client, which is built on it.
 //
 // A call has one or more entries, such as the operations of a batch. It makes attempts until each entry has a final result
-// (call.go). An attempt is one HTTP request (http.go), or a part of one (share.go).
+// (call.go). An attempt is one HTTP request (http.go), or a part of one (share.go), to one server (servers.go).
 package transport
 
 import (
@@ -14,7 +14,6 @@ import (
 	"net/url"
 	"strconv"
 	"strings"
-	"sync/atomic"
 	"time"
 
 	"github.com/quipudb/quipu/clients/go/quipu"
@@ -42,12 +41,12 @@ type Config struct {
 
 // Transport sends requests to one cluster. It is safe for concurrent use.
 type Transport struct {
-	config  Config
-	servers []string
-	http    *http.Client
-	current *atomic.Uint32 // index of the server in use, modulo len(servers)
-	sharer  *sharer
-	query   url.Values // see WithQuery
+	config   Config
+	servers  []string
+	http     *http.Client
+	rotation *rotation
+	sharer   *sharer
+	query    url.Values // see WithQuery
 	// authorization is the Authorization header, or nil. It is a pointer, and config.Token is cleared,
 	// so that printing a Transport does not reveal the token.
 	authorization *string
@@ -59,7 +58,7 @@ func New(config Config) (*Transport, error) {
 	if err := config.validateSecurity(); err != nil {
 		return nil, err
 	}
-	t := &Transport{config: config, http: newHTTPClient(&config), current: new(atomic.Uint32)}
+	t := &Transport{config: config, http: newHTTPClient(&config), rotation: new(rotation)}
 	t.sharer = &sharer{send: t.sendEntries, queues: make(map[queueKey]*queue)}
 	if config.Token != "" {
 		authorization := "Bearer " + config.Token
@@ -77,6 +76,7 @@ func New(config Config) (*Transport, error) {
 			return nil, err
 		}
 		t.servers = append(t.servers, base)
+		t.rotation.servers = append(t.rotation.servers, &server{url: base})
 	}
 	return t, nil
 }

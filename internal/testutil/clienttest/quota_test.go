@@ -87,8 +87,8 @@ func TestQuotaDenial(t *testing.T) {
 	// The response of another server is not an admission.
 	s.intercept(func(w http.ResponseWriter, _ *http.Request) { w.Write([]byte("{}")) })
 	_, err = s.client.Reserve(ctx, []quipu.Quota{user}, quipu.Int(3), 0, client.WithID("r"))
-	if !isUnknownAfter(err, quipu.ErrQuotaExceeded) {
-		t.Errorf("after an empty response: got %v, want a denial", err)
+	if !errors.Is(err, quipu.ErrUnknown) {
+		t.Errorf("after an empty response: got %v, want ErrUnknown", err)
 	}
 	if _, err := c.Settle(ctx, "r", quipu.Int(0)); !errors.Is(err, quipu.ErrNoReservation) {
 		t.Errorf("settle after a denial: got %v, want ErrNoReservation", err)

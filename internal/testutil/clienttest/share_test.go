@@ -189,7 +189,7 @@ func TestSharedQuotaFaults(t *testing.T) {
 	}{
 		"lost response":   {true, "", "ok unknown ok", 5},
 		"no results":      {false, `{}`, "ok unknown ok", 5},
-		"empty results":   {false, `{"results":[{},{},{}]}`, "ok unknown ok", 5},
+		"empty results":   {false, `{"results":[{},{},{}]}`, "unknown unknown unknown", 0},
 		"denial unknown":  {false, failWith("busy", "unknown", "busy"), "ok unknown ok", 5},
 		"another unknown": {false, failWith("id-reused", "busy", "unknown"), "id-reused quota-exceeded ok", 3},
 	} {

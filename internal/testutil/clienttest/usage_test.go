@@ -52,7 +52,7 @@ func TestEventsDeniedAfterBalancerRetry(t *testing.T) {
 	s.intercept(func(w http.ResponseWriter, r *http.Request) {
 		s.api.ServeHTTP(httptest.NewRecorder(), r)
 		w.Header().Set("Quipu-Retried", "true")
-		w.WriteHeader(http.StatusUnauthorized)
+		http.Error(w, `{"type":"urn:quipu:problem:unauthenticated","status":401}`, http.StatusUnauthorized)
 	})
 	if _, err := s.client.SendEvents(t.Context(), quipu.Event{Name: "c"}); outcome(t, err) != quipu.Unknown {
 		t.Errorf("got %v, want an unknown outcome", err)

@@ -14,18 +14,24 @@ import (
 	"time"
 
 	"github.com/quipudb/quipu/clients/go/client"
+	"github.com/quipudb/quipu/clients/go/quipu"
 )
 
 // faultyTransport is an http.RoundTripper that fails to connect while down is set.
 type faultyTransport struct {
 	down     bool
-	failures int // requests made while down
+	failures int  // requests made while down
+	refuse   bool // the next atomic batch gets a proxy's 413
 }
 
 func (r *faultyTransport) RoundTrip(req *http.Request) (*http.Response, error) {
 	if r.down {
 		r.failures++
 		return nil, &net.OpError{Op: "dial", Err: errors.New("network is down")}
+	}
+	if r.refuse && req.URL.Query().Has("atomic") {
+		r.refuse = false
+		return &http.Response{StatusCode: http.StatusRequestEntityTooLarge, Body: http.NoBody}, nil
 	}
 	return http.DefaultTransport.RoundTrip(req)
 }
@@ -44,6 +50,15 @@ func newFaultyConfig(t *testing.T) (Config, *faultyTransport) {
 		t.Fatal(err)
 	}
 	return cfg, transport
+}
+
+func TestProxyRefusalEndsImport(t *testing.T) {
+	cfg, transport := newFaultyConfig(t)
+	transport.refuse = true
+	_, err := importAt(t.Context(), cfg, strings.NewReader(requestLines(0, 10)))
+	if !errors.Is(err, quipu.ErrTooLarge) {
+		t.Errorf("got %v, want ErrTooLarge", err)
+	}
 }
 
 // appendLines appends one line per ID to the log at path. Distinct IDs make the lines distinct.

@@ -186,6 +186,10 @@ func (im *importer) step(ctx context.Context) (more bool, err error) {
 	}
 	if err := im.commit(ctx, records); err != nil {
 		im.stale, im.paths = true, nil
+		if admin.IsForeignRefusal(err) { // such as a proxy's size limit, which would refuse the batch forever
+			return false, fmt.Errorf("a batch may not have been imported, and it is safe to import again: %w",
+				admin.LastFailure(err))
+		}
 		if ctx.Err() != nil || !errors.Is(err, quipu.ErrPrecondition) && !errors.Is(err, quipu.ErrUnknown) {
 			return false, err
 		}
