@@ -374,3 +374,55 @@ func TestSharedFailure(t *testing.T) {
 		})
 	}
 }
+
+// sendGroup returns a request with n calls, which is the only one in flight.
+func (s *sharingTest) sendGroup(n int) *heldRequest {
+	s.Helper()
+	for range maxInFlight + n {
+		s.add()
+	}
+	for _, r := range s.expectRequests(1, 1) {
+		r.succeed()
+	}
+	return s.expectRequests(n)[0]
+}
+
+func TestSecondRequestNeedsHalfAsManyCalls(t *testing.T) {
+	testSharing(t, client.Config{}, func(s *sharingTest) {
+		first := s.sendGroup(6)
+		for range 3 {
+			s.expectRequests()
+			s.add()
+		}
+		second := s.expectRequests(3)[0]
+		s.add()
+		second.succeed()
+		s.expectRequests()
+		first.succeed()
+		s.expectRequests(1)
+	})
+}
+
+func TestHungGroupStopsDelayingOthers(t *testing.T) {
+	testSharing(t, client.Config{}, func(s *sharingTest) {
+		s.sendGroup(6)
+		time.Sleep(maxGroupWait)
+		s.add()
+		s.expectRequests(1)
+	})
+}
+
+func TestTimeoutEndsCall(t *testing.T) {
+	for _, inBackoff := range []bool{false, true} {
+		testSharing(t, client.Config{Timeout: time.Millisecond}, func(s *sharingTest) {
+			call := s.add()
+			if r := s.expectRequests(1)[0]; inBackoff {
+				r.response <- response(http.StatusBadGateway, "")
+			}
+			time.Sleep(time.Millisecond)
+			if err := s.expectCode(call, quipu.CodeUnknown); !errors.Is(err, context.DeadlineExceeded) {
+				s.Errorf("got %v, want context.DeadlineExceeded", err)
+			}
+		})
+	}
+}

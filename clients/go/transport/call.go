@@ -150,8 +150,6 @@ type attemptFunc func(ctx context.Context, server *server, pending []*Entry) rep
 
 // call sets the Err of each entry, with the outcome of all attempts together.
 func (t *Transport) call(ctx context.Context, entries []*Entry, attempt attemptFunc) {
-	ctx, cancel := context.WithTimeout(ctx, t.config.Timeout)
-	defer cancel()
 	interruption := t.retry(ctx, slices.Clone(entries), attempt)
 	for _, e := range entries {
 		if e.Err == nil {
@@ -171,17 +169,18 @@ func (t *Transport) call(ctx context.Context, entries []*Entry, attempt attemptF
 }
 
 // retry tries each server in turn until the results are final, or a retry would be unsafe. It backs off after each full
-// round of servers. It returns an error only if ctx ended first.
+// round of servers. It returns an error only if ctx or Config.Timeout ended first.
 func (t *Transport) retry(ctx context.Context, pending []*Entry, attempt attemptFunc) error {
 	delays := backoff.ExponentialBackOff{
 		InitialInterval: initialBackoff, MaxInterval: maxBackoff, Multiplier: 2, RandomizationFactor: 0.5,
 	}
 	dialFailures, tlsMismatches := 0, 0 // consecutive
 	position := t.rotation.current.Load()
+	deadline := time.Now().Add(t.config.Timeout) // a context would cost every call a second timer
 	timeout := t.firstAttemptTimeout(ctx, pending)
 	for n := 1; ; n++ {
 		start := time.Now()
-		attemptCtx, cancel := context.WithTimeout(ctx, timeout)
+		attemptCtx, cancel := context.WithTimeout(ctx, min(timeout, deadline.Sub(start)))
 		reply := attempt(attemptCtx, t.rotation.at(position), pending)
 		reply.cutShort = reply.status == 0 && attemptCtx.Err() != nil && time.Since(start) < t.config.AttemptTimeout
 		cancel()
@@ -200,29 +199,38 @@ func (t *Transport) retry(ctx context.Context, pending []*Entry, attempt attempt
 		if failure == nil {
 			return nil
 		}
-		t.handleFailure(ctx, position, reply)
+		t.handleFailure(position, reply, expired(ctx, deadline) == nil)
 		switch {
 		case !isTemporary(failure):
 			return nil
 		case slices.ContainsFunc(pending, func(e *Entry) bool { return e.AtMostOnce && e.maybeApplied }),
 			allUnreachable && t.config.FailFast,
 			tlsMismatches >= len(t.servers) && !maybeApplied: // waiting does not fix a configuration
-			return ctx.Err()
+			return expired(ctx, deadline)
 		case n%len(t.servers) == 0:
+			delay := min(reply.retryAfter, maxBackoff) + delays.NextBackOff()
 			select {
-			case <-time.After(min(reply.retryAfter, maxBackoff) + delays.NextBackOff()):
+			case <-time.After(min(delay, time.Until(deadline))):
 			case <-ctx.Done():
 			}
 		}
-		if ctx.Err() == nil && t.config.OnRetry != nil {
+		if expired(ctx, deadline) == nil && t.config.OnRetry != nil {
 			t.config.OnRetry(failure)
 		}
-		if ctx.Err() != nil {
-			return ctx.Err()
+		if err := expired(ctx, deadline); err != nil {
+			return err
 		}
 		position = max(position+1, t.rotation.current.Load())
 		timeout = t.config.AttemptTimeout
 	}
+}
+
+// expired is like ctx.Err for a context that also has the given deadline.
+func expired(ctx context.Context, deadline time.Time) error {
+	if time.Now().Before(deadline) {
+		return ctx.Err()
+	}
+	return context.DeadlineExceeded
 }
 
 // firstAttemptTimeout leaves a write half of its time for another server. Otherwise one hung server
@@ -233,12 +241,15 @@ func (t *Transport) firstAttemptTimeout(ctx context.Context, entries []*Entry) t
 	if len(t.servers) == 1 || !writes || atMostOnce {
 		return t.config.AttemptTimeout
 	}
-	deadline, _ := ctx.Deadline()
-	return min(t.config.AttemptTimeout, time.Until(deadline)/2)
+	total := t.config.Timeout
+	if deadline, ok := ctx.Deadline(); ok {
+		total = min(total, time.Until(deadline))
+	}
+	return min(t.config.AttemptTimeout, total/2)
 }
 
 // handleFailure keeps later attempts, of any call, from failing in the same way as r.
-func (t *Transport) handleFailure(ctx context.Context, position uint64, r reply) {
+func (t *Transport) handleFailure(position uint64, r reply, mayRetry bool) {
 	if r.unsent {
 		return
 	}
@@ -249,7 +260,6 @@ func (t *Transport) handleFailure(ctx context.Context, position uint64, r reply)
 	}
 	// A gateway that has forgotten this connection has probably forgotten the idle ones too.
 	unanswered := r.status == 0 && errors.Is(r.err, quipu.ErrUnknown)
-	mayRetry := ctx.Err() == nil
 	if unanswered && (serverFailed || mayRetry) {
 		t.CloseIdle()
 	}

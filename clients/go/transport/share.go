@@ -9,8 +9,14 @@ import (
 )
 
 // Concurrent calls share requests, as in TigerBeetle's clients and in Nagle's algorithm (RFC 896). An attempt is sent at once
-// if few requests are in flight. Otherwise it joins a group, which is sent when one of those requests ends, when the group
-// has no room for the next attempt, or after maxGroupWait.
+// if its queue is idle. Otherwise it may have to wait in a group. Two rules keep groups large:
+//
+//  1. A shared request stays in flight until its callers have resumed. Their next calls then join the
+//     waiting group, instead of missing it by microseconds.
+//  2. A second request needs half as many calls as the first, because a small request costs nearly as
+//     much as a large one.
+//
+// A group is also sent when it has no room for the next attempt, or after maxGroupWait.
 //
 // Only single attempts are shared. Each call keeps its own deadline, retries and outcome.
 
@@ -28,7 +34,7 @@ const (
 type sharer struct {
 	send func(context.Context, message) reply
 
-	mu     sync.Mutex          // also guards each queue, and each group's members
+	mu     sync.Mutex          // also guards each queue and flight, and each group's members
 	queues map[queueKey]*queue // those with a request in flight
 }
 
@@ -39,8 +45,34 @@ type queueKey struct {
 
 type queue struct {
 	key      queueKey
-	inFlight int
+	inFlight []*flight
 	waiting  *group // or nil
+}
+
+// flight is a request in flight.
+type flight struct {
+	calls    int
+	start    time.Time
+	answered bool // its callers are resuming
+}
+
+// maySend reports whether a request with the given number of calls may be sent now.
+func (q *queue) maySend(calls int) bool {
+	if len(q.inFlight) == 0 {
+		return true
+	}
+	first := q.inFlight[0]
+	if len(q.inFlight) >= maxInFlight || first.answered {
+		return false
+	}
+	mayBeHung := time.Since(first.start) >= maxGroupWait
+	return 2*calls >= first.calls || mayBeHung
+}
+
+func (q *queue) addFlight(calls int) *flight {
+	f := &flight{calls: calls, start: time.Now()}
+	q.inFlight = append(q.inFlight, f)
+	return f
 }
 
 // group is the attempts that share one request.
@@ -48,7 +80,13 @@ type group struct {
 	members        []*member // those whose callers still wait
 	entries, bytes int
 	timer          *time.Timer
-	abort          context.CancelFunc // nil until the group is sent
+	blocked        sync.WaitGroup // the callers that have not resumed
+
+	// These fields are set when the group is sent.
+	sent   []*member // the members at that time
+	flight *flight
+	ctx    context.Context
+	abort  context.CancelFunc
 }
 
 type member struct {
@@ -68,27 +106,37 @@ func (s *sharer) share(ctx context.Context, shareKey string, m message) reply {
 		q = &queue{key: key}
 		s.queues[key] = q
 	}
-	if q.inFlight < maxInFlight {
-		q.inFlight++
+	if q.waiting == nil && q.maySend(1) {
+		f := q.addFlight(1)
 		s.mu.Unlock()
-		defer s.finish(q)
+		defer func() { s.start(q, s.finish(q, f)) }()
 		return s.send(ctx, m)
 	}
 	self := &member{m, make(chan reply, 1)}
 	g := s.join(q, self)
+	if q.maySend(len(g.members)) {
+		s.start(q, q.take())
+	}
 	s.mu.Unlock()
 
+	shared := s.wait(ctx, g, self)
+	if !shared.isRefusal() {
+		return shared
+	}
+	// The whole request was refused, perhaps because of another member.
+	alone := s.send(ctx, m)
+	alone.repeated = alone.repeated || shared.repeated || isForeign(shared.err)
+	return alone
+}
+
+// wait returns the result of m's attempt.
+func (s *sharer) wait(ctx context.Context, g *group, m *member) reply {
+	defer g.blocked.Done()
 	select {
+	case r := <-m.reply:
+		return r
 	case <-ctx.Done():
-		return s.leave(g, self, ctx.Err())
-	case shared := <-self.reply:
-		if !shared.isRefusal() {
-			return shared
-		}
-		// The whole request was refused, perhaps because of another member.
-		alone := s.send(ctx, m)
-		alone.repeated = alone.repeated || shared.repeated || isForeign(shared.err)
-		return alone
+		return s.leave(g, m, ctx.Err())
 	}
 }
 
@@ -99,7 +147,7 @@ func (g *group) hasRoom(m message) bool {
 // join adds m to the waiting group, and returns that group. The caller must hold s.mu.
 func (s *sharer) join(q *queue, m *member) *group {
 	if q.waiting != nil && !q.waiting.hasRoom(m.message) {
-		s.flush(q)
+		s.start(q, q.take())
 	}
 	g := q.waiting
 	if g == nil {
@@ -108,12 +156,13 @@ func (s *sharer) join(q *queue, m *member) *group {
 			s.mu.Lock()
 			defer s.mu.Unlock()
 			if q.waiting == g {
-				s.flush(q)
+				s.start(q, q.take())
 			}
 		})
 		q.waiting = g
 	}
 	g.members = append(g.members, m)
+	g.blocked.Add(1)
 	g.entries += len(m.message.bodies)
 	g.bytes += m.message.size()
 	return g
@@ -124,7 +173,7 @@ func (s *sharer) leave(g *group, m *member, cause error) reply {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	g.members = slices.DeleteFunc(g.members, func(other *member) bool { return other == m })
-	if g.abort == nil {
+	if g.flight == nil {
 		g.entries -= len(m.message.bodies)
 		g.bytes -= m.message.size()
 		return reply{err: notSent(cause), unsent: true}
@@ -135,38 +184,61 @@ func (s *sharer) leave(g *group, m *member, cause error) reply {
 	return reply{err: unknown("no response from "+m.message.server.url, cause)}
 }
 
-// finish records the end of a request.
-func (s *sharer) finish(q *queue) {
+// finish records the end of a request. It returns the group to send in its place, or nil.
+func (s *sharer) finish(q *queue, f *flight) (next *group) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	q.inFlight--
-	if q.waiting != nil {
-		s.flush(q)
+	// The requests that hold the regular slots may be hung, so one beyond them is always replaced.
+	extra := len(q.inFlight) > maxInFlight
+	q.inFlight = slices.DeleteFunc(q.inFlight, func(other *flight) bool { return other == f })
+	if q.waiting != nil && (extra || q.maySend(len(q.waiting.members))) {
+		next = q.take()
 	}
-	if q.inFlight == 0 {
+	if len(q.inFlight) == 0 {
 		delete(s.queues, q.key)
 	}
+	return next
 }
 
-// flush starts to send the waiting group. The caller must hold s.mu.
-func (s *sharer) flush(q *queue) {
+// take puts the waiting group in flight and returns it, or returns nil if all its members have left.
+// The caller must hold sharer.mu, and must send the group.
+func (q *queue) take() *group {
 	g := q.waiting
 	q.waiting = nil
 	g.timer.Stop()
 	if len(g.members) == 0 {
+		return nil
+	}
+	g.sent = slices.Clone(g.members)
+	g.flight = q.addFlight(len(g.sent))
+	// The request needs no deadline, because every member has one.
+	g.ctx, g.abort = context.WithCancel(context.Background())
+	return g
+}
+
+// start sends g, unless it is nil, and then each group that takes its place. They use one goroutine,
+// because a new one would have to grow its stack again.
+func (s *sharer) start(q *queue, g *group) {
+	if g == nil {
 		return
 	}
-	// The request needs no deadline, because every member has one.
-	ctx, abort := context.WithCancel(context.Background())
-	g.abort = abort
-	q.inFlight++
-	members := slices.Clone(g.members)
 	go func() {
-		defer abort()
-		whole := s.send(ctx, combine(members))
-		s.finish(q)
-		distribute(whole, members)
+		for g != nil {
+			s.sendGroup(g)
+			g = s.finish(q, g.flight)
+		}
 	}()
+}
+
+// sendGroup returns when the callers of g have resumed. It does not wait for application code.
+func (s *sharer) sendGroup(g *group) {
+	whole := s.send(g.ctx, combine(g.sent))
+	g.abort()
+	s.mu.Lock()
+	g.flight.answered = true
+	s.mu.Unlock()
+	distribute(whole, g.sent)
+	g.blocked.Wait()
 }
 
 func combine(members []*member) message {

@@ -2,6 +2,7 @@ package transport
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"math/rand/v2"
@@ -62,6 +63,32 @@ func TestSharerUnderLoad(t *testing.T) {
 		}
 		if len(s.queues) > 0 {
 			t.Errorf("%d queues remain", len(s.queues))
+		}
+	})
+}
+
+func TestRequestHoldsSlotUntilCallersResume(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		q, sizes := new(queue), make(chan int, 10)
+		s := &sharer{queues: map[queueKey]*queue{{}: q}}
+		s.send = func(_ context.Context, m message) reply {
+			sizes <- len(m.bodies)
+			return reply{results: make([]json.RawMessage, len(m.bodies))}
+		}
+		m := message{bodies: [][]byte{nil}}
+		slow := &member{m, make(chan reply, 1)}
+		g := s.join(q, slow)
+		s.start(q, q.take())
+		<-sizes
+		for range 3 {
+			synctest.Wait()
+			go s.share(t.Context(), "", m)
+		}
+		synctest.Wait()
+		s.wait(t.Context(), g, slow)
+		synctest.Wait()
+		if len(sizes) != 1 || <-sizes != 3 {
+			t.Error("the three waiting calls were not sent together")
 		}
 	})
 }
