@@ -120,6 +120,17 @@ def replace_response(status: int, body: bytes) -> Fault:
     return fault
 
 
-def temporary_problem(code: str, outcome: str = "not_applied") -> bytes:
-    problem = {"type": f"urn:quipu:problem:{code}", "title": code, "outcome": outcome, "retryable": True}
-    return json.dumps(problem).encode()
+def problem(status: int, code: str, outcome: str = "not_applied") -> bytes:
+    fields = {"type": f"urn:quipu:problem:{code}", "title": code, "status": status, "outcome": outcome}
+    return json.dumps(fields | {"retryable": status in (429, 503)}).encode()
+
+
+def send_raw(data: bytes) -> Fault:
+    return lambda exchange: exchange.connection.sendall(data)
+
+
+def hang(exchange: Exchange) -> None:
+    exchange.rfile.read()
+
+
+FORBIDDEN = refuse(403, problem(403, "forbidden"))

@@ -1,6 +1,8 @@
 """The calls against a healthy node."""
 
 import decimal
+import enum
+import inspect
 import pickle
 import pydoc
 import time
@@ -26,6 +28,7 @@ from quipu_client import (
     PartlyAppliedError,
     Quota,
     QuotaExceededError,
+    UnavailableError,
     new_id,
 )
 
@@ -184,3 +187,64 @@ def test_quotas(client: Client) -> None:
     assert [status.name for status in client.quotas(min_share="0.5")] == ["tokens"]
     monthly = client.check_quota(Quota("new", "month", 1, start_date=date(2026, 1, 17)))
     assert monthly.reset_at and monthly.reset_at.day == 17
+    assert monthly.reset_in is not None and timedelta(0) < monthly.reset_in <= timedelta(days=31)
+    assert denial.quota.reset_in is None
+
+
+def test_missing_values_send_nothing(client: Client, proxy: Proxy) -> None:
+    missing: Any = None
+    selections: list[tuple[str, dict[str, Any]]] = [
+        *(("subject", {"subject": value}) for value in (None, "", ["a", "b"])),
+        *(("label 'plan'", {"labels": {"plan": value}}) for value in (None, [], ["a", None], b"a")),
+        *(("labels", {"labels": value}) for value in (None, {None: "a"})),
+    ]
+    for field, selection in selections:
+        with pytest.raises(InvalidError, match=field):
+            client.usage("e", **selection)
+        with pytest.raises(InvalidError, match=field):
+            client.send_events([Event("e"), Event("e", **selection)])
+    calls: list[tuple[str, Callable[[], object]]] = [
+        ("labels", lambda: client.usage("e", labels={"a=b": "c"})),
+        ("by", lambda: client.usage("e", by=missing)),
+        ("prefix", lambda: list(client.counters(missing))),
+        ("item", lambda: client.has_item("s", missing)),
+        ("step", lambda: client.check_quota(Quota("q", missing, 1))),
+        ("amount", lambda: client.consume([Quota("q", "total", 1, amount=missing)])),
+    ]
+    for field, call in calls:
+        with pytest.raises(InvalidError, match=field):
+            call()
+    assert not proxy.requests
+
+
+@pytest.mark.parametrize("mixin", [False, True])
+def test_enums_send_their_value(client: Client, mixin: bool) -> None:
+    def member(value: object) -> Any:
+        create: Any = enum.Enum
+        return create("Choice", {"MEMBER": value}, type=type(value) if mixin else None).MEMBER
+
+    a, total, two = member("a"), member("total"), member(2)
+    client.send_events([Event(a, two, subject=a, labels={a: a}, id=a)])
+    for values in a, [a]:
+        [row] = client.usage(a, step=total, subject=a, labels={a: values}, by=values, top=two).rows
+        assert (row.labels, row.value) == ({"a": "a"}, Decimal(2))
+    client.add_items(member("s"), [a], id=a)
+    assert client.has_item("s", a)
+    assert list(client.items(member("s"), a)) == ["a"]
+    quota = Quota(a, total, two)
+    client.reserve([quota], two, id=a)
+    client.settle(a, 1, amounts={(a, total): two})
+    assert client.check_quota(quota).used == 2
+
+
+def test_every_call_has_a_timeout(client: Client, proxy: Proxy) -> None:
+    quota = Quota("q", "total", 1)
+    samples = {"ops": [Op.add("c")], "events": [Event("e")], "items": ["a"], "quota": quota, "quotas": [quota]}
+    for name in dir(Client):
+        if name.startswith("_") or name in ("close", "with_tenant"):
+            continue
+        _, *parameters = inspect.signature(getattr(Client, name)).parameters.values()
+        args = [samples.get(p.name, "1") for p in parameters if p.default is p.empty]
+        with pytest.raises(UnavailableError, match="timed out"):
+            list(getattr(client, name)(*args, timeout=1e-12))
+    assert not proxy.requests

@@ -7,14 +7,24 @@ import select
 import ssl
 import subprocess
 import threading
-import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from harness import DEAD_ADDRESS, PATIENCE, QUIPU, Connect, Exchange, Node, Proxy, forward, refuse, run_node
+from harness import (
+    DEAD_ADDRESS,
+    FORBIDDEN,
+    PATIENCE,
+    QUIPU,
+    Connect,
+    Exchange,
+    Node,
+    Proxy,
+    forward,
+    hang,
+    run_node,
+)
 
 from quipu_client import (
     AccessDeniedError,
@@ -41,7 +51,7 @@ def test_deadline_ends_a_slow_response(connect: Connect, proxy: Proxy, limit: st
             exchange.wfile.write(b"x")
         outlasted.set()
 
-    proxy.faults = [drip] + [refuse(403)] * 1000
+    proxy.faults = [drip] + [FORBIDDEN] * 1000
     with pytest.raises(QuipuError) as caught:
         connect(proxy.address, **{limit: 0.2}).add("c")
     assert not outlasted.is_set()
@@ -50,8 +60,12 @@ def test_deadline_ends_a_slow_response(connect: Connect, proxy: Proxy, limit: st
 
 
 def test_response_size_is_limited(client: Client, proxy: Proxy, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("quipu_client._transport.MAX_RESPONSE_BYTES", 10)
-    proxy.faults = [forward, refuse(403)]
+    monkeypatch.setattr("quipu_client._transport.MAX_RESPONSE_BYTES", 1000)
+
+    def pad(exchange: Exchange) -> None:
+        exchange.reply(200, exchange.ask_node()[1] + b" " * 1000)
+
+    proxy.faults = [pad, FORBIDDEN]
     with pytest.raises(UnknownOutcomeError):
         client.add("c")
 
@@ -93,29 +107,44 @@ def test_cancellation(proxy: Proxy, monkeypatch: pytest.MonkeyPatch) -> None:
     asyncio.run(main())
 
 
-@pytest.mark.parametrize("waited", [0.09, 0.11])
-def test_canceled_call_leaves_a_hung_node(
-    node: Node, proxy: Proxy, monkeypatch: pytest.MonkeyPatch, waited: float
-) -> None:
-    hung = threading.Event()
-    start = time.monotonic()
-    monkeypatch.setattr("quipu_client._call.time", SimpleNamespace(monotonic=lambda: start + waited * hung.is_set()))
+def concurrently(client: Any, count: int) -> None:
+    """Makes that many reads at once."""
 
-    def hang(exchange: Exchange) -> None:
-        hung.set()
-        exchange.rfile.read()
+    async def gather() -> None:
+        await asyncio.gather(*(client.client.get("c") for _ in range(count)))
 
-    async def main() -> None:
-        async with AsyncClient([proxy.address, node.http], timeout=PATIENCE, attempt_timeout=PATIENCE) as client:
-            task = asyncio.create_task(client.get("c"))
-            assert await asyncio.to_thread(hung.wait, PATIENCE)
-            task.cancel()
-            await asyncio.wait([task])
-            await client.get("c")
+    if isinstance(client, Client):
+        with ThreadPoolExecutor(count) as threads:
+            list(threads.map(client.get, ["c"] * count))
+    else:
+        client.loop.run_until_complete(gather())
 
-    proxy.faults = [hang]
-    asyncio.run(main())
-    assert len(proxy.requests) == (1 if waited > 0.1 else 2)
+
+@pytest.mark.parametrize("callers", [1, 3])
+@pytest.mark.parametrize("silent", [False, True])
+def test_forgotten_connections_cost_one_attempt(client: Client, proxy: Proxy, callers: int, silent: bool) -> None:
+    burst = threading.Barrier(10)
+
+    def wait_for_all(exchange: Exchange) -> None:
+        burst.wait(PATIENCE)
+        forward(exchange)
+
+    def gateway(exchange: Exchange) -> None:
+        if exchange.client_address[1] not in forgotten:
+            forward(exchange)
+        elif silent:
+            hang(exchange)
+
+    proxy.faults = [wait_for_all] * burst.parties
+    concurrently(client, burst.parties)
+    forgotten = set(proxy.client_ports)
+    proxy.client_ports.clear()
+    proxy.faults = [gateway] * 1000
+    calls = client._calls if isinstance(client, Client) else client.client
+    calls._cluster._attempt_timeout = 0.5  # the burst must not time out
+    concurrently(client, callers)
+    client.get("c")
+    assert len(forgotten.intersection(proxy.client_ports)) <= callers
 
 
 def test_threads(node: Node) -> None:

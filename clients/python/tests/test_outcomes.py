@@ -8,22 +8,23 @@ from types import SimpleNamespace
 import pytest
 from harness import (
     DEAD_ADDRESS,
+    FORBIDDEN,
     Connect,
     Exchange,
     Fault,
     Proxy,
     lose_request,
     lose_response,
+    problem,
     refuse,
     replace_response,
-    temporary_problem,
+    send_raw,
 )
 
 from quipu_client import (
     AccessDeniedError,
     Client,
     Event,
-    InvalidError,
     NotAppliedError,
     Op,
     PartlyAppliedError,
@@ -34,16 +35,18 @@ from quipu_client import (
 )
 
 QUOTA = Quota("q", "total", 10)
-BUSY = refuse(429, temporary_problem("busy"))
+BUSY = refuse(429, problem(429, "busy"))
 AMBIGUOUS = {
     "lost request": lose_request,
     "lost response": lose_response,
     "proxy error": replace_response(502, b"<html>"),
-    "unknown": replace_response(503, temporary_problem("unknown", outcome="unknown")),
-    "garbled": replace_response(200, b'[{"outcome":"app'),
-    "no results": replace_response(200, b"[]"),
-    "empty result": replace_response(200, b'{"results":[{}]}'),
-    "retried by proxy": refuse(429, temporary_problem("busy"), {"Quipu-Retried": "1"}),
+    "unknown": replace_response(503, problem(503, "unknown", outcome="unknown")),
+    "proxy timeout": replace_response(408, b""),
+    "proxy limit": replace_response(429, b""),
+    "error page from Quipu": replace_response(502, problem(404, "not-found")),
+    "truncated header": send_raw(b"HTTP/1.1 200 OK\r\nDate: Sat"),
+    "truncated body": send_raw(b"HTTP/1.1 404 Not Found\r\nContent-Length: 9\r\n\r\n{"),
+    "retried by proxy": refuse(429, problem(429, "busy"), {"Quipu-Retried": "1"}),
 }
 
 
@@ -69,7 +72,7 @@ def test_retry_counts_once(client: Client, proxy: Proxy, fault: Fault) -> None:
 
 @pytest.mark.parametrize("fault", AMBIGUOUS.values(), ids=list(AMBIGUOUS))
 def test_later_refusal_leaves_outcome_unknown(client: Client, proxy: Proxy, fault: Fault) -> None:
-    proxy.faults = [fault, BUSY, refuse(403)]
+    proxy.faults = [fault, BUSY, FORBIDDEN]
     with pytest.raises(UnknownOutcomeError) as caught:
         client.add("c")
     assert not isinstance(caught.value, NotAppliedError)
@@ -81,20 +84,20 @@ def test_later_refusal_leaves_outcome_unknown(client: Client, proxy: Proxy, faul
         client.consume([QUOTA], 11)
     assert isinstance(caught.value.__cause__, QuotaExceededError)
 
-    proxy.faults = [fault, refuse(403)]
+    proxy.faults = [fault, FORBIDDEN]
     with pytest.raises(AccessDeniedError):
         client.get("c")
 
 
 def test_unknown_items_have_one_id(client: Client, proxy: Proxy) -> None:
-    proxy.faults = [lose_response, refuse(403)]
+    proxy.faults = [lose_response, FORBIDDEN]
     with pytest.raises(UnknownOutcomeError) as caught:
         client.add_items("s", ["a", "b"])
     assert client.add_items("s", ["a", "b"], id=caught.value.id) == 2
 
 
 def test_unknown_events_have_no_single_id(client: Client, proxy: Proxy) -> None:
-    proxy.faults = [lose_response, refuse(403)]
+    proxy.faults = [lose_response, FORBIDDEN]
     with pytest.raises(UnknownOutcomeError) as caught:
         client.send_events([Event("c"), Event("c")])
     with pytest.raises(AttributeError, match="parts"):
@@ -104,7 +107,7 @@ def test_unknown_events_have_no_single_id(client: Client, proxy: Proxy) -> None:
 
 
 def test_refusals_and_failures_to_connect_are_not_applied(connect: Connect, proxy: Proxy) -> None:
-    proxy.faults = [BUSY, refuse(429)]
+    proxy.faults = [BUSY]
     with pytest.raises(QuotaExceededError):
         connect([DEAD_ADDRESS, proxy.address]).consume([QUOTA], 11)
     with pytest.raises(UnavailableError):
@@ -116,10 +119,10 @@ def test_applied_write_is_kept_and_not_resent(client: Client, proxy: Proxy, outc
     def fail_second(exchange: Exchange) -> None:
         assert exchange.headers["Idempotency-Key"]
         results = json.loads(exchange.ask_node()[1])
-        results[1] = {"outcome": outcome, "error": json.loads(temporary_problem("unavailable", outcome))}
+        results[1] = {"outcome": outcome, "error": json.loads(problem(503, "unavailable", outcome))}
         exchange.reply(200, json.dumps(results).encode())
 
-    proxy.faults = [fail_second, refuse(403)]
+    proxy.faults = [fail_second, FORBIDDEN]
     with pytest.raises(UnknownOutcomeError if outcome == "unknown" else PartlyAppliedError) as caught:
         client.batch([Op.add("a"), Op.add("b"), Op.add("c", upper=0)])
     first, retry = proxy.requests
@@ -128,10 +131,30 @@ def test_applied_write_is_kept_and_not_resent(client: Client, proxy: Proxy, outc
     assert [part.id for part in caught.value.parts] == [op["id"] for op in first]
 
 
-def test_redirect_is_not_followed(client: Client, proxy: Proxy) -> None:
-    proxy.faults = [refuse(307, headers={"Location": "/v1/batch"})]
-    with pytest.raises(InvalidError, match="307"):
+@pytest.mark.parametrize(
+    ("status", "body", "code"),
+    [
+        (200, b'[{"outcome":"app', "unavailable"),
+        (200, b"[]", "unavailable"),
+        (200, b'{"results":[{}]}', "unavailable"),
+        (200, problem(404, "not-found"), "unavailable"),
+        (307, b"", "invalid"),
+        (401, b"", "unauthenticated"),
+        (403, b"", "forbidden"),
+        (404, b"<html>", "invalid"),
+        (413, b"", "too-large"),
+    ],
+)
+def test_foreign_response_ends_the_call(client: Client, proxy: Proxy, status: int, body: bytes, code: str) -> None:
+    proxy.faults = [refuse(status, body, {"Location": "/v1/batch"})] * 3
+    with pytest.raises(UnknownOutcomeError, match=f"status {status}"):
         client.add("c")
+    with pytest.raises(UnknownOutcomeError, match=f"status {status}"):
+        client.send_events([Event("c"), Event("c")])
+    with pytest.raises(NotAppliedError, match=f"status {status}") as caught:
+        client.get("c")
+    assert caught.value.code == code
+    assert len(proxy.requests) == 3
 
 
 def test_backoff_ends_at_the_deadline(proxy: Proxy, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -140,7 +163,7 @@ def test_backoff_ends_at_the_deadline(proxy: Proxy, monkeypatch: pytest.MonkeyPa
     clock = SimpleNamespace(sleep=waits.append, monotonic=lambda: start + 1000 * len(waits))
     monkeypatch.setattr("quipu_client._call.time", clock)
     monkeypatch.setattr("quipu_client._transport.time", clock)
-    proxy.faults = [refuse(429, headers={"Retry-After": "3600"})] + [BUSY] * 20
+    proxy.faults = [refuse(429, problem(429, "busy"), {"Retry-After": "3600"})] + [BUSY] * 20
     with (
         Client(proxy.address, timeout=10_500, attempt_timeout=1000) as client,
         pytest.raises(UnavailableError) as caught,

@@ -18,14 +18,14 @@ import httpx
 
 from ._errors import InvalidError, Part, PartlyAppliedError, QuipuError, UnavailableError, UnknownOutcomeError
 from ._transport import Attempt, Transport
-from ._values import encode_json, expect, new_id
+from ._values import check_seconds, encode_json, expect, new_id
 from ._wire import MALFORMED, Failure, decode_foreign, decode_problem, is_problem
 
 T = TypeVar("T")
 
 _MIN_BACKOFF = 0.01
 _MAX_BACKOFF = 1.0
-_SLOW_ATTEMPT = 0.1  # seconds after which a canceled attempt counts against its server
+_MAX_SILENCE = 0.1  # seconds without an answer, after which a caller that gives up moves the client
 _jitter = random.SystemRandom()  # independent of the application's seed, and of forks
 _log = logging.getLogger("quipu_client")
 
@@ -66,7 +66,9 @@ class Entry:
         if self.id is None or not self.maybe_applied:
             return Part(self.id, "not_applied", None, self.failure.error)
         # A refusal says nothing about an earlier attempt, which may even be still on its way.
-        error = UnknownOutcomeError(f"the outcome is unknown: repeat the write only with the ID {self.id!r}")
+        error = UnknownOutcomeError(
+            f"the outcome is unknown ({self.failure.error}): repeat the write only with the ID {self.id!r}"
+        )
         error._id = self.id
         error.__cause__ = self.failure.error
         return Part(self.id, "unknown", None, error)
@@ -109,7 +111,7 @@ class Call(Generic[T]):
     def _decode_all(self, status: int, body: bytearray, count: int) -> Sequence[T | Failure]:
         try:
             data = json.loads(body)
-            if is_problem(data):
+            if is_problem(data, status):
                 return [decode_problem(data)] * count
             if self.method == "GET":
                 return [self.decode(data)]
@@ -133,7 +135,8 @@ class Call(Generic[T]):
         error: QuipuError
         if unknown and id is None:
             error = UnknownOutcomeError(
-                f"{len(unknown)} of {len(parts)} outcomes are unknown: repeat the writes only with the IDs in .parts"
+                f"{len(unknown)} of {len(parts)} outcomes are unknown ({first.__cause__}): "
+                "repeat the writes only with the IDs in .parts"
             )
         elif not unknown and any(entry.applied for entry in self.entries):
             error = PartlyAppliedError(f"{len(errors)} of {len(parts)} parts failed, and the rest are applied: {first}")
@@ -143,6 +146,33 @@ class Call(Generic[T]):
         error.parts = parts
         error.__cause__ = first.__cause__
         return error
+
+
+@dataclass
+class _Visit:
+    """The client's use of one server, until it moves to the next.
+
+    It has no lock, which a forked process could inherit. A race can only affect the choice of a server.
+    """
+
+    index: int
+    reconnect: bool = False  # whether the next attempt must replace the idle connections
+    _answered: float = -math.inf
+    _abandoned: float = -math.inf
+    _silence: float = 0
+
+    def record_answer(self) -> None:
+        self._answered = time.monotonic()
+        self._silence = 0
+
+    def record_abandoned(self, started: float) -> float:
+        """Returns how long abandoned attempts have waited since the last answer. Overlaps count once."""
+        now = time.monotonic()
+        waited = now - max(started, self._answered)
+        uncounted = min(waited, now - self._abandoned)
+        self._silence = max(self._silence + uncounted, waited)
+        self._abandoned = now
+        return self._silence
 
 
 class Cluster:
@@ -161,28 +191,28 @@ class Cluster:
         self._servers = [_base_url(address.strip(), tls is not None) for address in addresses]
         if not self._servers:
             raise InvalidError("servers is empty: must have at least one address")
-        self._current = 0
-        self._timeout = _check_seconds("timeout", timeout)
-        self._attempt_timeout = _check_seconds("attempt_timeout", attempt_timeout)
+        self._visit = _Visit(0)
+        self._timeout = check_seconds("timeout", timeout)
+        self._attempt_timeout = check_seconds("attempt_timeout", attempt_timeout)
 
         # Unlike a dict, httpx.Headers hides the token when it is printed.
         self._headers = httpx.Headers({"Accept-Encoding": "identity"})
         if token:
             if not re.fullmatch("[!-~]+", token):
                 raise InvalidError("token must contain only visible ASCII characters, without spaces or line breaks")
-            self._headers["Authorization"] = f"Bearer {token}"
+            self._headers["Authorization"] = "Bearer " + token
 
         if tls is None and any(server.startswith("https:") for server in self._servers):
             tls = httpx.create_ssl_context()
         # Without a context, httpx would load all root certificates for each connection, even for plain HTTP.
         self.transport = transport(tls or ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT))
 
-    async def run(self, call: Call[T]) -> list[T]:
+    async def run(self, call: Call[T], deadline: float) -> list[T]:
         """Returns the result of each entry, or raises an error if any failed."""
         if not call.entries:
             return []
         try:
-            await self._retry(call)
+            await self._retry(call, min(deadline, time.monotonic() + self._timeout))
         except asyncio.CancelledError as cancellation:
             # Timeouts and task groups need this very exception, so only its cause can report the outcome.
             raise cancellation from call.error()
@@ -190,28 +220,22 @@ class Cluster:
             raise error
         return [entry.result for entry in call.entries]
 
-    async def _retry(self, call: Call[T]) -> None:
+    async def _retry(self, call: Call[T], deadline: float) -> None:
         """Tries each server in turn, and backs off after each round."""
-        deadline = time.monotonic() + self._timeout
         delays = backoff()
-        index = self._current
+        index = self._visit.index
         untrusted = set()
+        reconnect = False
         for number in itertools.count(1):
             pending = [entry for entry in call.entries if not entry.applied]
-            attempt = Attempt(self._request(self._servers[index], call, pending), self._attempt_timeout, deadline)
-            start = time.monotonic()
-            try:
-                await self.transport.send(attempt)
-            except BaseException:
-                # Callers that give up before the attempt's timeout would otherwise never leave a hung server.
-                if self._current == index and time.monotonic() - start >= _SLOW_ATTEMPT:
-                    self._current = (index + 1) % len(self._servers)
-                raise
-            finally:
-                call.record(pending, attempt)
+            seconds = deadline - time.monotonic()
+            if number == 1 and len(self._servers) > 1 and any(entry.id for entry in pending):
+                seconds /= 2  # leaves time to learn the outcome from another server
+            request = self._request(self._servers[index], call, pending)
+            attempt = Attempt(request, min(seconds, self._attempt_timeout), reconnect)
+            await self._send(index, attempt, call, pending)
             temporary = [entry.failure.error for entry in pending if entry.failure and entry.failure.retryable]
             if not temporary:
-                self._current = index
                 return
             _log.debug("attempt %d failed: %s", number, temporary[0])
 
@@ -219,7 +243,9 @@ class Cluster:
                 untrusted.add(index)
             if len(untrusted) == len(self._servers) and not any(entry.maybe_applied for entry in pending):
                 return  # waiting does not fix a configuration
-            index = self._current = (index + 1) % len(self._servers)
+            if attempt.sent and attempt.response is None:
+                reconnect = True  # a gateway may have forgotten the other idle connections too
+            index = (index + 1) % len(self._servers)
             delay = 0.0
             if number % len(self._servers) == 0:
                 delay = next(delays)
@@ -228,6 +254,42 @@ class Cluster:
             if time.monotonic() + delay >= deadline:
                 return
             await self.transport.sleep(delay)
+
+    async def _send(self, index: int, attempt: Attempt, call: Call[T], pending: list[Entry]) -> None:
+        """Makes one attempt, and moves the client to the next server if this one is at fault."""
+        visit = self._visit
+        if visit.index != index:
+            visit = _Visit(index)  # the client is elsewhere, so this attempt cannot move it
+        if visit.reconnect:
+            visit.reconnect = False
+            attempt.reconnect = True
+        try:
+            await self.transport.send(attempt)
+        except BaseException:
+            self._abandon(visit, attempt)
+            raise
+        finally:
+            call.record(pending, attempt)
+
+        failures = [entry.failure for entry in pending if entry.failure]
+        if attempt.timed_out and attempt.timeout < self._attempt_timeout:
+            self._abandon(visit, attempt)
+        elif any(failure.retryable or failure.foreign for failure in failures):
+            self._leave(visit, attempt)
+        else:
+            visit.record_answer()
+
+    def _abandon(self, visit: _Visit, attempt: Attempt) -> None:
+        """Handles a caller that gave up. It may just be impatient, so only silence counts against the server."""
+        if attempt.started is None:
+            return
+        if visit.record_abandoned(attempt.started) >= _MAX_SILENCE:
+            self._leave(visit, attempt)
+
+    def _leave(self, visit: _Visit, attempt: Attempt) -> None:
+        if visit is self._visit:
+            index = (visit.index + 1) % len(self._servers)
+            self._visit = _Visit(index, reconnect=attempt.response is None)
 
     def _request(self, server: str, call: Call[T], pending: list[Entry]) -> httpx.Request:
         headers = self._headers.copy()
@@ -239,12 +301,6 @@ class Cluster:
             return httpx.Request(call.method, server + call.target, headers=headers, content=call.encode(pending))
         except httpx.InvalidURL as error:
             raise InvalidError(f"the request cannot be encoded: {error}") from None
-
-
-def _check_seconds(field: str, value: float) -> float:
-    if not isinstance(value, int | float) or not 0 < value < math.inf:
-        raise InvalidError(f"{field} is {value!r}: must be a positive number of seconds")
-    return value
 
 
 def _base_url(address: str, require_tls: bool) -> str:

@@ -4,11 +4,14 @@ from __future__ import annotations
 
 import copy
 import hashlib
+import math
 import ssl
+import time
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
 from dataclasses import replace
 from datetime import date, timedelta
 from decimal import Decimal
+from types import EllipsisType
 from typing import Any, ClassVar, Literal, TypeVar
 from urllib.parse import urlencode
 
@@ -33,6 +36,9 @@ from ._types import (
 )
 from ._values import (
     Amount,
+    check_seconds,
+    check_string,
+    check_strings,
     check_text,
     encode_amount,
     encode_duration,
@@ -41,6 +47,7 @@ from ._values import (
     encode_time,
     expect,
     id_or_new,
+    unwrap_enum,
     without_none,
 )
 
@@ -98,64 +105,78 @@ class AsyncClient:
         upper: Amount | None = None,
         ttl: timedelta | None = None,
         id: str | None = None,
+        timeout: float | None = None,
     ) -> Decimal:
         """Adds to a counter, and returns its new value. A value outside the bounds fails with "out-of-bounds"."""
-        [result] = await self.batch([Op.add(name, delta, lower=lower, upper=upper, ttl=ttl, id=id)])
+        [result] = await self.batch([Op.add(name, delta, lower=lower, upper=upper, ttl=ttl, id=id)], timeout=timeout)
         return result.value
 
-    async def get(self, name: str) -> Decimal:
+    async def get(self, name: str, *, timeout: float | None = None) -> Decimal:
         """Returns the value of a counter, or 0 if it does not exist."""
-        [result] = await self.batch([Op.get(name)])
+        [result] = await self.batch([Op.get(name)], timeout=timeout)
         return result.value
 
-    async def set(self, name: str, value: Amount, *, ttl: timedelta | None = None, id: str | None = None) -> Decimal:
+    async def set(
+        self,
+        name: str,
+        value: Amount,
+        *,
+        ttl: timedelta | None = None,
+        id: str | None = None,
+        timeout: float | None = None,
+    ) -> Decimal:
         """Sets or creates a counter, and returns its previous value."""
-        [result] = await self.batch([Op.set(name, value, ttl=ttl, id=id)])
+        [result] = await self.batch([Op.set(name, value, ttl=ttl, id=id)], timeout=timeout)
         return result.old
 
-    async def reset(self, name: str, *, id: str | None = None) -> Decimal:
+    async def reset(self, name: str, *, id: str | None = None, timeout: float | None = None) -> Decimal:
         """Sets a counter to 0, and returns its previous value."""
-        [result] = await self.batch([Op.reset(name, id=id)])
+        [result] = await self.batch([Op.reset(name, id=id)], timeout=timeout)
         return result.old
 
-    async def delete(self, name: str, *, id: str | None = None) -> bool:
+    async def delete(self, name: str, *, id: str | None = None, timeout: float | None = None) -> bool:
         """Deletes a counter or a set, and returns whether it existed."""
-        [result] = await self.batch([Op.delete(name, id=id)])
+        [result] = await self.batch([Op.delete(name, id=id)], timeout=timeout)
         return result.existed
 
-    async def add_items(self, name: str, items: Iterable[str], *, id: str | None = None) -> int:
+    async def add_items(
+        self, name: str, items: Iterable[str], *, id: str | None = None, timeout: float | None = None
+    ) -> int:
         """Adds up to 10,000 items to a set atomically, and returns how many were new."""
-        results = await self._write_items("addItem", name, items, id_or_new(id))
+        results = await self._write_items("addItem", name, items, id_or_new(id), timeout)
         return sum(not result.item_existed for result in results)
 
-    async def remove_items(self, name: str, items: Iterable[str], *, id: str | None = None) -> int:
+    async def remove_items(
+        self, name: str, items: Iterable[str], *, id: str | None = None, timeout: float | None = None
+    ) -> int:
         """Removes up to 10,000 items from a set atomically, and returns how many it had."""
-        results = await self._write_items("removeItem", name, items, id_or_new(id))
+        results = await self._write_items("removeItem", name, items, id_or_new(id), timeout)
         return sum(result.item_existed for result in results)
 
-    async def has_item(self, name: str, item: str) -> bool:
+    async def has_item(self, name: str, item: str, *, timeout: float | None = None) -> bool:
         """Returns whether a set has an item."""
-        [result] = await self.batch([Op.has_item(name, item)])
+        [result] = await self.batch([Op.has_item(name, item)], timeout=timeout)
         return result.item_existed
 
-    async def count(self, name: str) -> int:
+    async def count(self, name: str, *, timeout: float | None = None) -> int:
         """Returns the number of items in a set, or 0 if it does not exist."""
-        [result] = await self.batch([Op.count(name)])
+        [result] = await self.batch([Op.count(name)], timeout=timeout)
         return int(result.value)
 
-    async def batch(self, ops: Iterable[Op], *, atomic: bool = False) -> list[Result]:
+    async def batch(self, ops: Iterable[Op], *, atomic: bool = False, timeout: float | None = None) -> list[Result]:
         """Runs up to 10,000 operations. If any fails, it raises an error that has the outcome of each.
 
         An atomic batch applies all writes in order, or none. Otherwise they are independent, and a retried write can
         be applied after a later one. Writes to the same name need different IDs.
         """
-        return await self._batch(ops, atomic, id=None)
+        return await self._batch(ops, atomic, id=None, timeout=timeout)
 
-    async def send_events(self, events: Iterable[Event]) -> list[EventResult]:
+    async def send_events(self, events: Iterable[Event], *, timeout: float | None = None) -> list[EventResult]:
         """Counts up to 10,000 events. If any is rejected, it raises an error that has the outcome of each."""
         bodies = [_wire.encode_event(event) for event in events]
         entries = [Entry(body["id"], body) for body in bodies]
-        return await self._cluster.run(Call("POST", self._target("events"), entries, _wire.decode_event, "events"))
+        call: Call[EventResult] = Call("POST", self._target("events"), entries, _wire.decode_event, "events")
+        return await self._cluster.run(call, _deadline(timeout))
 
     async def usage(
         self,
@@ -164,54 +185,59 @@ class AsyncClient:
         start: date | None = None,
         end: date | None = None,
         step: Step | None = None,
-        subject: str | None = None,
-        labels: Mapping[str, str | Sequence[str]] | None = None,
+        subject: str | EllipsisType = ...,
+        labels: Mapping[str, str | Sequence[str]] | EllipsisType = ...,
         by: str | Sequence[str] = (),
         top: int | None = None,
         kind: Literal["counter", "set"] | None = None,
+        timeout: float | None = None,
     ) -> Usage:
         """Returns a whole report of the events with a name, which it fetches in pages.
 
         Args:
             start, end: Dates in the tenant's time zone, or datetimes at whole hours. The end is exclusive.
             step: The period of a row. The default is "day", or "total" with top.
-            subject: Selects the events of one subject.
+            subject: Selects the events of one subject. None is an error, here and in labels.
             labels: Selects the events that have, for each label, one of the given values.
             by: What to keep apart: "subject", the names of labels, or "*" for all labels.
             top: Selects that many rows with the largest values.
             kind: Needed only if the name has history of both kinds.
         """
-        filters: list[str] = []
-        for label, values in (labels or {}).items():
-            if not _strings(values):
-                raise InvalidError(f"label {label!r} has no values: must have at least one")
-            filters += (f"{label}={value}" for value in _strings(values))
+        deadline = _deadline(timeout)
         query = {
-            "name": name,
+            "name": check_text("name", name),
             "from": encode_time("start", start),
             "to": encode_time("end", end),
-            "step": step,
-            "subject": subject,
-            "label": filters,
-            "by": ",".join(_strings(by)) or None,
-            "top": top,
-            "kind": kind,
+            "step": None if step is None else check_text("step", step),
+            "subject": None if subject is ... else check_text("subject", subject),
+            "label": _wire.encode_label_filters(labels),
+            "by": ",".join(check_strings("by", by)) or None,
+            "top": unwrap_enum(top),
+            "kind": None if kind is None else check_text("kind", kind),
             "limit": _USAGE_PAGE_ROWS if top is None else None,
         }
-        report, cursor = await self._get("usage", _wire.decode_usage_page, **query)
+        report, cursor = await self._get("usage", _wire.decode_usage_page, deadline, **query)
         while cursor:
-            page, cursor = await self._get("usage", _wire.decode_usage_page, **query, cursor=cursor)
+            page, cursor = await self._get("usage", _wire.decode_usage_page, deadline, **query, cursor=cursor)
             report.rows.extend(page.rows)
             report = replace(report, closed=report.closed and page.closed)
         return report
 
-    async def consume(self, quotas: Iterable[Quota], amount: Amount = 1, *, id: str | None = None) -> Consumption:
+    async def consume(
+        self, quotas: Iterable[Quota], amount: Amount = 1, *, id: str | None = None, timeout: float | None = None
+    ) -> Consumption:
         """Uses an amount of each quota. If any has no room, it changes nothing and raises QuotaExceededError."""
         body = {"quotas": [_wire.encode_quota(quota, amount) for quota in quotas]}
-        return await self._write_quotas(id_or_new(id), _wire.decode_consumption, consume=body)
+        return await self._write_quotas(id_or_new(id), _wire.decode_consumption, timeout, consume=body)
 
     async def reserve(
-        self, quotas: Iterable[Quota], amount: Amount = 1, *, ttl: timedelta | None = None, id: str | None = None
+        self,
+        quotas: Iterable[Quota],
+        amount: Amount = 1,
+        *,
+        ttl: timedelta | None = None,
+        id: str | None = None,
+        timeout: float | None = None,
     ) -> Reservation:
         """Holds an amount of each quota until settle, or for ttl (default 10 minutes). It is denied like consume.
 
@@ -221,65 +247,78 @@ class AsyncClient:
             quotas=[_wire.encode_quota(quota, amount) for quota in quotas],
             ttlMs=encode_duration("ttl", ttl),
         )
-        return await self._write_quotas(id_or_new(id), _wire.decode_reservation, reserve=body)
+        return await self._write_quotas(id_or_new(id), _wire.decode_reservation, timeout, reserve=body)
 
     async def settle(
-        self, id: str, amount: Amount, *, amounts: Mapping[tuple[str, Step], Amount] | None = None
+        self,
+        id: str,
+        amount: Amount,
+        *,
+        amounts: Mapping[tuple[str, Step], Amount] | None = None,
+        timeout: float | None = None,
     ) -> Reservation:
         """Ends a reservation, and counts the real amount, even above the limit. The amount 0 cancels it.
 
         amounts gives single quotas their own amounts, by name and step.
         """
         quotas = [
-            {"name": name, "step": step, "amount": encode_amount("amounts", value)}
+            {
+                "name": check_text("name", name),
+                "step": check_text("step", step),
+                "amount": encode_amount("amounts", value),
+            }
             for (name, step), value in (amounts or {}).items()
         ]
         body = without_none(amount=encode_amount("amount", amount), quotas=quotas or None)
-        return await self._write_quotas(check_text("id", id), _wire.decode_reservation, settle=body)
+        return await self._write_quotas(check_text("id", id), _wire.decode_reservation, timeout, settle=body)
 
-    async def check_quota(self, quota: Quota) -> QuotaStatus:
+    async def check_quota(self, quota: Quota, *, timeout: float | None = None) -> QuotaStatus:
         """Returns the status of the current period. It changes nothing."""
         return await self._get(
             f"quotas/{encode_segment('name', quota.name)}",
             _wire.decode_quota,
-            step=quota.step,
+            _deadline(timeout),
+            step=check_text("step", quota.step),
             limit=encode_amount("limit", quota.limit),
             startDate=encode_time("start_date", quota.start_date),
         )
 
-    def counters(self, prefix: str = "") -> AsyncIterator[Counter]:
+    def counters(self, prefix: str = "", *, timeout: float | None = None) -> AsyncIterator[Counter]:
         """Iterates over the counters, in byte order of their names."""
-        return self._list("counters", _wire.decode_counter, prefix=prefix)
+        return self._list("counters", _wire.decode_counter, prefix, timeout)
 
-    def sets(self, prefix: str = "") -> AsyncIterator[ItemSet]:
+    def sets(self, prefix: str = "", *, timeout: float | None = None) -> AsyncIterator[ItemSet]:
         """Iterates over the item sets, in byte order of their names."""
-        return self._list("sets", _wire.decode_set, prefix=prefix)
+        return self._list("sets", _wire.decode_set, prefix, timeout)
 
-    def items(self, name: str, prefix: str = "") -> AsyncIterator[str]:
+    def items(self, name: str, prefix: str = "", *, timeout: float | None = None) -> AsyncIterator[str]:
         """Iterates over the items of a set, in byte order."""
-        return self._list(f"sets/{encode_segment('name', name)}/items", str, prefix=prefix)
+        return self._list(f"sets/{encode_segment('name', name)}/items", str, prefix, timeout)
 
-    def quotas(self, prefix: str = "", *, min_share: Amount | None = None) -> AsyncIterator[QuotaStatus]:
+    def quotas(
+        self, prefix: str = "", *, min_share: Amount | None = None, timeout: float | None = None
+    ) -> AsyncIterator[QuotaStatus]:
         """Iterates over the quotas that admitted a call in their current or previous period.
 
         min_share, from 0 to 1, selects those that have used at least that share of their limit.
         """
         share = encode_optional_amount("min_share", min_share)
-        return self._list("quotas", _wire.decode_quota, prefix=prefix, minShare=share)
+        return self._list("quotas", _wire.decode_quota, prefix, timeout, minShare=share)
 
-    def reservations(self, prefix: str = "") -> AsyncIterator[OpenReservation]:
+    def reservations(self, prefix: str = "", *, timeout: float | None = None) -> AsyncIterator[OpenReservation]:
         """Iterates over the open reservations."""
-        return self._list("reservations", _wire.decode_open_reservation, prefix=prefix)
+        return self._list("reservations", _wire.decode_open_reservation, prefix, timeout)
 
-    async def _batch(self, ops: Iterable[Op], atomic: bool, id: str | None) -> list[Result]:
+    async def _batch(self, ops: Iterable[Op], atomic: bool, id: str | None, timeout: float | None) -> list[Result]:
         bodies = [_wire.encode_op(op, self._tenant) for op in ops]
         _check_reads_follow_writes(bodies)
         entries = [Entry(body.get("id"), body) for body in bodies]
         target = "/v1/batch?int64=string" + ("&atomic=true" if atomic else "")
-        return await self._cluster.run(Call("POST", target, entries, _wire.decode_result, id=id))
+        call: Call[Result] = Call("POST", target, entries, _wire.decode_result, id=id)
+        return await self._cluster.run(call, _deadline(timeout))
 
     async def _write_items(
-        self, kind: Literal["addItem", "removeItem"], name: str, items: Iterable[str], id: str
+        self, kind: Literal["addItem", "removeItem"], name: str, items: Iterable[str], id: str, timeout: float | None
     ) -> list[Result]:
         if isinstance(items, str):
             raise InvalidError(f"items is the string {items!r}: must be a collection, such as [{items!r}]")
@@ -289,20 +328,25 @@ class AsyncClient:
         prefix = hashlib.sha256(id.encode()).hexdigest()[:32]
         ordered = sorted({check_text("item", item) for item in items})
         ops = [Op(kind, name, item=item, id=f"{prefix}/{i}" if i else id) for i, item in enumerate(ordered)]
-        return await self._batch(ops, atomic=True, id=id)
+        return await self._batch(ops, atomic=True, id=id, timeout=timeout)
 
-    async def _write_quotas(self, id: str, decode: Callable[[Any], T | _wire.Failure], **action: object) -> T:
+    async def _write_quotas(
+        self, id: str, decode: Callable[[Any], T | _wire.Failure], timeout: float | None, **action: object
+    ) -> T:
         entry = Entry(id, {"id": id, **action})
         call: Call[T] = Call("POST", self._target("quota-batch"), [entry], decode, "requests")
-        [result] = await self._cluster.run(call)
+        [result] = await self._cluster.run(call, _deadline(timeout))
         return result
 
-    async def _get(self, path: str, decode: Callable[[Any], T], /, **query: object) -> T:
+    async def _get(self, path: str, decode: Callable[[Any], T], deadline: float, /, **query: object) -> T:
         call: Call[T] = Call("GET", self._target(path, **query), [Entry()], decode)
-        [result] = await self._cluster.run(call)
+        [result] = await self._cluster.run(call, deadline)
         return result
 
-    async def _list(self, path: str, decode: Callable[[Any], T], /, **query: object) -> AsyncIterator[T]:
+    async def _list(
+        self, path: str, decode: Callable[[Any], T], prefix: str, timeout: float | None, /, **query: object
+    ) -> AsyncIterator[T]:
+        query["prefix"] = check_string("prefix", prefix)
         field = path.rpartition("/")[2]
 
         def decode_page(data: Any) -> tuple[list[T], str]:
@@ -310,20 +354,19 @@ class AsyncClient:
 
         cursor = None
         while cursor != "":
-            elements, cursor = await self._get(path, decode_page, **query, cursor=cursor)
+            elements, cursor = await self._get(path, decode_page, _deadline(timeout), **query, cursor=cursor)
             for element in elements:
                 yield element
 
     def _target(self, path: str, /, **query: object) -> str:
-        try:
-            encoded = urlencode(without_none(**query, int64="string"), doseq=True)
-        except UnicodeEncodeError as error:
-            raise InvalidError(f"{error.object!r} has a surrogate: must be valid Unicode") from None
+        encoded = urlencode(without_none(**query, int64="string"), doseq=True)
         return f"/v1/tenants/{encode_segment('tenant', self._tenant)}/{path}?{encoded}"
 
 
-def _strings(value: str | Sequence[str]) -> Sequence[str]:
-    return [value] if isinstance(value, str) else value
+def _deadline(timeout: float | None) -> float:
+    if timeout is None:
+        return math.inf
+    return time.monotonic() + check_seconds("timeout", timeout)
 
 
 def _check_reads_follow_writes(ops: list[dict[str, Any]]) -> None:

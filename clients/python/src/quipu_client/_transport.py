@@ -29,16 +29,23 @@ class Attempt:
 
     request: httpx.Request
     timeout: float
-    deadline: float  # by time.monotonic
+    reconnect: bool  # whether to close the idle connections, and open a new one
+    started: float | None = None  # when it began to wait for the server
     sent: bool = False  # whether any part of the request may have left this process
     response: httpx.Response | None = None
     body: bytearray = field(default_factory=bytearray, repr=False)
     error: Exception = field(default_factory=lambda: httpx.TimeoutException("timed out"))
 
+    def __post_init__(self) -> None:
+        self.deadline = time.monotonic() + self.timeout
+
+    @property
+    def timed_out(self) -> bool:
+        return self.response is None and isinstance(self.error, httpx.TimeoutException)
+
     def start(self) -> None:
-        """Starts the attempt's timeout. Until now, only the call's deadline applied."""
-        self.deadline = min(self.deadline, time.monotonic() + self.timeout)
         seconds = self.remaining()
+        self.started = time.monotonic()
         self.request.extensions["timeout"] = httpx.Timeout(seconds, connect=min(seconds, _CONNECT_TIMEOUT)).as_dict()
 
     def remaining(self) -> float:
@@ -74,6 +81,8 @@ class BlockingTransport:
         self._idle: deque[_BlockingConnection] = deque()
 
     async def send(self, attempt: Attempt) -> None:
+        if attempt.reconnect:
+            await self.close()
         connection = self._take()
         try:
             connection.exchange(attempt)
@@ -147,6 +156,8 @@ class AsyncioTransport:
         self._pool: _AsyncioPool | None = None
 
     async def send(self, attempt: Attempt) -> None:
+        if attempt.reconnect:
+            await self.close()
         # The exchange has its own task, because a timeout in the caller's task can swallow a simultaneous cancellation.
         task = asyncio.create_task(self._current_pool().send(attempt))
         try:

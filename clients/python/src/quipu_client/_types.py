@@ -107,16 +107,16 @@ class ItemSet:
 class Event:
     """Adds a value to a counter, or an item to a set, and to its history. An event with neither adds 1.
 
-    None is an error for both, so that missing data does not count as 1.
+    None is an error for the value, item, subject and labels, so that missing data is not miscounted.
     """
 
     name: str
     value: Amount | EllipsisType = ...
     _: KW_ONLY
     item: str | EllipsisType = ...
-    subject: str | None = None
+    subject: str | EllipsisType = ...
     """The customer or user who caused the event."""
-    labels: Mapping[str, str] | None = None
+    labels: Mapping[str, str] | EllipsisType = ...
     time: datetime | None = None
     """When the event occurred. The default is the time at which the server receives it."""
     id: str | None = None
@@ -162,7 +162,7 @@ class Quota:
     _: KW_ONLY
     start_date: date | None = None
     """A date on which a week, month or year starts."""
-    amount: Amount | None = None
+    amount: Amount | EllipsisType = ...
     """Replaces the amount of a consume or a reservation for this quota."""
 
 
@@ -178,6 +178,8 @@ class QuotaStatus:
     remaining: Decimal
     period: datetime | None
     reset_at: datetime | None
+    reset_in: timedelta | None
+    """The time from the request until reset_at, by the server's clock. None if the period had ended."""
 
 
 @dataclass(frozen=True)

@@ -2,12 +2,15 @@
 
 import decimal
 import json
+import math
 import re
 import secrets
 import time
 import uuid
+from collections.abc import Iterable
 from datetime import date, datetime, timedelta, timezone
 from decimal import Decimal
+from enum import Enum
 from typing import Any, TypeAlias, TypeVar
 from urllib.parse import quote
 
@@ -36,10 +39,38 @@ def id_or_new(id: str | None) -> str:
     return new_id() if id is None else check_text("id", id)
 
 
-def check_text(field: str, value: str) -> str:
-    if not isinstance(value, str) or not value:
-        raise InvalidError(f"{field} is {value!r}: must be a string that is not empty")
+def unwrap_enum(value: object) -> Any:
+    return value.value if isinstance(value, Enum) else value
+
+
+def check_string(field: str, value: object) -> str:
+    """Returns a string that may be empty."""
+    value = unwrap_enum(value)
+    if not isinstance(value, str):
+        raise InvalidError(f"{field} is {value!r}: must be a string")
     encode_text(field, value)
+    return value
+
+
+def check_text(field: str, value: object) -> str:
+    text = check_string(field, value)
+    if not text:
+        raise InvalidError(f"{field} is '': must not be empty")
+    return text
+
+
+def check_strings(field: str, value: object) -> list[str]:
+    """Accepts one string, or a collection of them."""
+    value = unwrap_enum(value)
+    if isinstance(value, str) or not isinstance(value, Iterable):
+        return [check_string(field, value)]
+    return [check_string(field, element) for element in value]
+
+
+def check_seconds(field: str, value: float) -> float:
+    value = unwrap_enum(value)
+    if not isinstance(value, int | float) or not 0 < value < math.inf:
+        raise InvalidError(f"{field} is {value!r}: must be a positive number of seconds")
     return value
 
 
@@ -57,6 +88,7 @@ def encode_segment(field: str, value: str) -> str:
 
 
 def encode_amount(field: str, value: Amount) -> str:
+    value = unwrap_enum(value)
     if isinstance(value, bool) or not isinstance(value, Amount):
         raise InvalidError(f"{field} is {value!r}: must be an int, a Decimal or a string such as '0.1'")
     try:

@@ -1,6 +1,8 @@
 """The JSON objects of the HTTP API. A decoder raises one of MALFORMED if its input has another shape."""
 
+from collections.abc import Mapping
 from dataclasses import dataclass
+from datetime import timedelta
 from typing import Any
 
 from ._errors import (
@@ -28,6 +30,8 @@ from ._types import (
 )
 from ._values import (
     Amount,
+    check_string,
+    check_strings,
     check_text,
     decode_amount,
     decode_time,
@@ -37,6 +41,7 @@ from ._values import (
     encode_time,
     expect,
     id_or_new,
+    unwrap_enum,
     without_none,
 )
 
@@ -44,6 +49,7 @@ MALFORMED = (ArithmeticError, AttributeError, LookupError, RecursionError, TypeE
 
 _PROBLEM_PREFIX = "urn:quipu:problem:"
 _READS = ("get", "hasItem", "count")
+_ITEM_OPS = ("addItem", "removeItem", "hasItem")
 
 
 @dataclass(frozen=True)
@@ -53,6 +59,7 @@ class Failure:
     error: NotAppliedError
     retryable: bool = False
     maybe_applied: bool = False
+    foreign: bool = False  # whether the response lacked Quipu's body
 
 
 def encode_op(op: Op, tenant: str) -> dict[str, Any]:
@@ -63,37 +70,61 @@ def encode_op(op: Op, tenant: str) -> dict[str, Any]:
         id=None if op.kind in _READS else id_or_new(op.id),
         delta=encode_amount("delta", op.amount) if op.kind == "add" else None,
         value=encode_amount("value", op.amount) if op.kind == "set" else None,
-        item=op.item,
+        item=check_string("item", op.item) if op.kind in _ITEM_OPS else None,
         lower=encode_optional_amount("lower", op.lower),
         upper=encode_optional_amount("upper", op.upper),
         ttlMs=encode_duration("ttl", op.ttl),
     )
 
 
+def _check_labels(labels: object) -> list[tuple[str, object]]:
+    if labels is ...:
+        return []
+    if not isinstance(labels, Mapping):
+        raise InvalidError(f"labels is {labels!r}: must be a mapping")
+    return [(check_string("a name in labels", name), value) for name, value in labels.items()]
+
+
+def encode_label_filters(labels: object) -> list[str]:
+    filters: list[str] = []
+    for name, selected in _check_labels(labels):
+        if "=" in name:
+            raise InvalidError(f"a name in labels is {name!r}: must not contain '='")
+        values = check_strings(f"label {name!r}", selected)
+        if not values:
+            raise InvalidError(f"label {name!r} has no values: must have at least one")
+        filters += (f"{name}={value}" for value in values)
+    return filters
+
+
 def encode_event(event: Event) -> dict[str, Any]:
+    labels = {name: check_string(f"label {name!r}", value) for name, value in _check_labels(event.labels)}
     return without_none(
         id=id_or_new(event.id),
-        name=event.name,
+        name=unwrap_enum(event.name),
         value=None if event.value is ... else encode_amount("value", event.value),
         item=None if event.item is ... else check_text("item", event.item),
-        subject=event.subject,
-        labels=dict(event.labels) if event.labels else None,
+        subject=None if event.subject is ... else check_text("subject", event.subject),
+        labels=labels or None,
         time=encode_time("time", event.time),
     )
 
 
 def encode_quota(quota: Quota, amount: Amount) -> dict[str, Any]:
     return without_none(
-        name=quota.name,
-        step=quota.step,
+        name=check_text("name", quota.name),
+        step=check_text("step", quota.step),
         limit=encode_amount("limit", quota.limit),
         startDate=encode_time("start_date", quota.start_date),
-        amount=encode_amount("amount", amount if quota.amount is None else quota.amount),
+        amount=encode_amount("amount", amount if quota.amount is ... else quota.amount),
     )
 
 
-def is_problem(data: Any) -> bool:
-    return isinstance(data, dict) and str(data.get("type")).startswith(_PROBLEM_PREFIX)
+def is_problem(data: Any, status: int) -> bool:
+    # A gateway can fetch its error page from Quipu, and send the resulting 404 problem as a 502.
+    if not isinstance(data, dict) or data.get("status") != status:
+        return False
+    return str(data.get("type")).startswith(_PROBLEM_PREFIX)
 
 
 def decode_problem(data: Any) -> Failure:
@@ -118,13 +149,16 @@ def decode_problem(data: Any) -> Failure:
 def decode_foreign(status: int) -> Failure:
     """Classifies a response that is garbled or comes from a proxy. Its body is not quoted: it could echo the token."""
     message = f"got status {status} without a valid response from Quipu"
-    if status in (401, 403):
-        return Failure(AccessDeniedError(message, "unauthenticated" if status == 401 else "forbidden"))
-    if status in (408, 429):
-        return Failure(UnavailableError(message), retryable=True)
-    if 300 <= status < 500:
-        return Failure(InvalidError(message, "too-large" if status == 413 else "invalid"))
-    return Failure(UnavailableError(message), retryable=True, maybe_applied=True)
+    retryable = status in (408, 429) or status >= 500
+    error: NotAppliedError
+    if retryable or status < 300:
+        error = UnavailableError(message)
+    elif status in (401, 403):
+        error = AccessDeniedError(message, "unauthenticated" if status == 401 else "forbidden")
+    else:
+        error = InvalidError(message, "too-large" if status == 413 else "invalid")
+    # A gateway can replace a lost response by a page with any status.
+    return Failure(error, retryable, maybe_applied=True, foreign=True)
 
 
 def decode_result(data: Any) -> Result | Failure:
@@ -178,6 +212,7 @@ def decode_quota(data: Any) -> QuotaStatus:
         remaining=decode_amount(data["remaining"]),
         period=decode_time(data["period"]) if "period" in data else None,
         reset_at=decode_time(data["resetAt"]) if "resetAt" in data else None,
+        reset_in=timedelta(milliseconds=int(data["resetInMs"])) if "resetInMs" in data else None,
     )
 
 
