@@ -7,11 +7,10 @@ from collections.abc import Coroutine, Generator
 from contextlib import suppress
 from typing import Any
 
-import httpx
 import pytest
 
 from quipu_client import AsyncClient, QuipuError
-from quipu_client._transport import Attempt
+from quipu_client._transport import Attempt, Response
 
 
 class Clock:
@@ -44,7 +43,7 @@ class Caller:
     def answer(self, status: int = 200) -> None:
         if status == 200:
             self.attempt.receive(b'[{"outcome":"applied","value":"1","old":"0","replayed":false}]')
-        self.attempt.response = httpx.Response(status)
+        self.attempt.response = Response(status, {})
         self.resume()
 
     def cancel(self) -> None:
@@ -66,7 +65,7 @@ def new_client(servers: str = "a:1,b:1,c:1", timeout: float = 30) -> AsyncClient
 
 
 def address(client: AsyncClient) -> str:
-    return Caller(client.get("c"), queued=True).attempt.request.url.host
+    return Caller(client.get("c"), queued=True).attempt.request.server.host
 
 
 @pytest.mark.parametrize("give_up", [Caller.cancel, Caller.resume])
@@ -118,7 +117,7 @@ def test_first_attempt_of_a_write_gets_half_the_time(clock: Clock) -> None:
     assert Caller(new_client("a:1").add("c", timeout=4)).attempt.timeout == 4
     write = Caller(new_client().add("c", timeout=4))
     for host in "ab":
-        assert write.attempt.request.url.host == host
+        assert write.attempt.request.server.host == host
         assert write.attempt.timeout == 2
         clock.now += 2
         write.resume()

@@ -4,9 +4,11 @@ import asyncio
 import gc
 import multiprocessing
 import select
+import socket
 import ssl
 import subprocess
 import threading
+import traceback
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
@@ -23,7 +25,10 @@ from harness import (
     Proxy,
     forward,
     hang,
+    lose_request,
+    refuse,
     run_node,
+    send_raw,
 )
 
 from quipu_client import (
@@ -71,7 +76,7 @@ def test_response_size_is_limited(client: Client, proxy: Proxy, monkeypatch: pyt
 
 
 def test_cancellation(proxy: Proxy, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("quipu_client._transport.MAX_CONNECTIONS", 1)
+    monkeypatch.setattr("quipu_client._aiohttp.MAX_CONNECTIONS", 1)
     client = AsyncClient(proxy.address, tenant=new_id(), timeout=PATIENCE, attempt_timeout=PATIENCE)
     applied = threading.Event()
     causes = []
@@ -145,6 +150,115 @@ def test_forgotten_connections_cost_one_attempt(client: Client, proxy: Proxy, ca
     concurrently(client, callers)
     client.get("c")
     assert len(forgotten.intersection(proxy.client_ports)) <= callers
+
+
+def test_hung_address_does_not_starve_the_others(node: Node, proxy: Proxy, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("quipu_client._aiohttp.MAX_CONNECTIONS", 1)
+
+    async def main() -> None:
+        async with AsyncClient([proxy.address, node.http], timeout=PATIENCE, attempt_timeout=PATIENCE) as client:
+            # The second call takes over the only connection to the hung address.
+            first, second = (asyncio.create_task(client.get("c")) for _ in range(2))
+            await first
+            assert not second.done()
+            second.cancel()
+
+    proxy.faults = [lose_request, hang]
+    asyncio.run(main())
+
+
+def test_close_spares_calls_in_flight(proxy: Proxy) -> None:
+    barrier = threading.Barrier(2, timeout=PATIENCE)
+
+    def hold(exchange: Exchange) -> None:
+        barrier.wait()
+        barrier.wait()
+        forward(exchange)
+        exchange.rfile.read()  # until the client closes the connection
+        barrier.wait()
+
+    async def main() -> None:
+        async with AsyncClient(proxy.address, timeout=PATIENCE, attempt_timeout=PATIENCE) as client:
+            call = asyncio.create_task(client.get("c"))
+            await asyncio.to_thread(barrier.wait)
+        await asyncio.to_thread(barrier.wait)
+        await call
+        await asyncio.to_thread(barrier.wait)
+
+    proxy.faults = [hold]
+    asyncio.run(main())
+    assert len(proxy.requests) == 1
+
+
+def test_hung_handshake_sends_nothing(connect: Connect) -> None:
+    with socket.create_server(("127.0.0.1", 0)) as hung, pytest.raises(UnavailableError, match="timed out"):
+        connect(f"https://127.0.0.1:{hung.getsockname()[1]}").add("c", timeout=0.2)
+
+
+def test_deadline_ends_a_blocked_upload(connect: Connect) -> None:
+    with socket.create_server(("127.0.0.1", 0)) as hung, pytest.raises(QuipuError, match="timed out"):
+        connect(f"127.0.0.1:{hung.getsockname()[1]}").add("c" * (16 << 20), timeout=0.5)
+
+
+def test_response_that_ends_with_its_connection(client: Client, proxy: Proxy) -> None:
+    def reply(exchange: Exchange) -> None:
+        exchange.wfile.write(b"HTTP/1.0 200 OK\r\n\r\n" + b" " * 100_000 + exchange.ask_node()[1])
+
+    proxy.faults = [reply] * 2
+    assert [client.add("c"), client.add("c")] == [1, 2]
+    assert len(proxy.requests) == 2
+
+
+def test_no_hidden_retries(connect: Connect, node: Node, proxy: Proxy) -> None:
+    client = connect([proxy.address, node.http])
+    proxy.faults = [forward, lose_request]
+    client.usage("e")
+    client.usage("e")
+    assert len(proxy.requests) == 2
+
+
+def test_no_cookies_netrc_or_proxy(
+    connect: Connect, proxy: Proxy, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (tmp_path / "netrc").write_text("default login user password secret")
+    monkeypatch.setenv("NETRC", str(tmp_path / "netrc"))
+    monkeypatch.setenv("http_proxy", f"http://{DEAD_ADDRESS}")
+    names: set[str] = set()
+
+    def set_cookie(exchange: Exchange) -> None:
+        names.update(exchange.headers)
+        exchange.reply(*exchange.ask_node(), {"Set-Cookie": "a=b"})
+
+    proxy.faults = [set_cookie] * 2
+    client = connect(proxy.address.replace("127.0.0.1", "localhost"))  # aiohttp ignores cookies from IP addresses
+    client.get("c")
+    client.get("c")
+    assert names & {"Host", "Cookie", "Authorization"} == {"Host"}
+
+
+def test_token_is_not_quoted(connect: Connect, proxy: Proxy, caplog: pytest.LogCaptureFixture) -> None:
+    caplog.set_level("DEBUG")
+    token = new_id()
+    echo = token.encode() + b"\r\n\r\n"
+    chunked = b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n"
+    proxy.faults = [send_raw(echo), send_raw(chunked + echo), refuse(400, echo)]
+    with pytest.raises(UnknownOutcomeError, match="status 400") as caught:
+        connect(proxy.address, token=token).add("c")
+    assert token not in caplog.text + repr(caught.value.parts) + "".join(traceback.format_exception(caught.value))
+
+
+def test_concurrent_loops_keep_their_connections(proxy: Proxy) -> None:
+    client = AsyncClient(proxy.address, timeout=PATIENCE, attempt_timeout=PATIENCE)
+    barrier = threading.Barrier(2, timeout=PATIENCE)
+
+    async def read() -> None:
+        for _ in range(3):
+            await client.get("c")
+            barrier.wait()
+
+    with ThreadPoolExecutor(2) as threads:
+        list(threads.map(asyncio.run, [read(), read()]))
+    assert len(set(proxy.client_ports)) == 2
 
 
 def test_threads(node: Node) -> None:

@@ -9,14 +9,15 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequen
 from typing import Any, Concatenate, ParamSpec, TypeVar, cast
 
 from ._client import DEFAULT_ATTEMPT_TIMEOUT, DEFAULT_SERVER, DEFAULT_TIMEOUT, AsyncClient
-from ._transport import BlockingTransport
+from ._urllib3 import BlockingTransport
 
 P = ParamSpec("P")
 T = TypeVar("T")
 
 
 class _BlockingCalls(AsyncClient):
-    _transport = BlockingTransport
+    def _new_transport(self) -> BlockingTransport:
+        return BlockingTransport()
 
 
 def _finish(call: Awaitable[T]) -> T:

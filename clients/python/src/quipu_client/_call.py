@@ -14,10 +14,10 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Any, Generic, Literal, TypeVar
 
-import httpx
+from urllib3.util import parse_url
 
 from ._errors import InvalidError, Part, PartlyAppliedError, QuipuError, UnavailableError, UnknownOutcomeError
-from ._transport import Attempt, Transport
+from ._transport import Attempt, Request, Server, Transport
 from ._values import check_seconds, encode_json, expect, new_id
 from ._wire import MALFORMED, Failure, decode_foreign, decode_problem, is_problem
 
@@ -94,15 +94,13 @@ class Call(Generic[T]):
     def record(self, pending: list[Entry], attempt: Attempt) -> None:
         response = attempt.response
         if response is None:
-            server = attempt.request.url.netloc.decode()
-            error = UnavailableError(f"no response from {server}: {attempt.error!r}")
-            error.__cause__ = attempt.error
+            error = UnavailableError(f"no response from {attempt.request.server.authority}: {attempt.error}")
             for entry in pending:
                 # Keep the reason that a server gave, such as "disk-full": it says more than a failure to connect.
                 if attempt.sent or entry.failure is None or entry.failure.error.code == error.code:
                     entry.record(Failure(error, retryable=True, maybe_applied=attempt.sent))
             return
-        results = self._decode_all(response.status_code, attempt.body, len(pending))
+        results = self._decode_all(response.status, attempt.body, len(pending))
         for entry, result in zip(pending, results, strict=True):
             entry.record(result)
             if "Quipu-Retried" in response.headers:  # the response describes only the load balancer's last attempt
@@ -185,27 +183,22 @@ class Cluster:
         tls: ssl.SSLContext | None,
         timeout: float,
         attempt_timeout: float,
-        transport: type[Transport],
+        transport: Transport,
     ) -> None:
         addresses = servers.split(",") if isinstance(servers, str) else servers
-        self._servers = [_base_url(address.strip(), tls is not None) for address in addresses]
+        self._servers = [_parse_address(address.strip(), tls) for address in addresses]
         if not self._servers:
             raise InvalidError("servers is empty: must have at least one address")
         self._visit = _Visit(0)
         self._timeout = check_seconds("timeout", timeout)
         self._attempt_timeout = check_seconds("attempt_timeout", attempt_timeout)
 
-        # Unlike a dict, httpx.Headers hides the token when it is printed.
-        self._headers = httpx.Headers({"Accept-Encoding": "identity"})
+        self._headers = {"Accept-Encoding": "identity"}
         if token:
             if not re.fullmatch("[!-~]+", token):
                 raise InvalidError("token must contain only visible ASCII characters, without spaces or line breaks")
             self._headers["Authorization"] = "Bearer " + token
-
-        if tls is None and any(server.startswith("https:") for server in self._servers):
-            tls = httpx.create_ssl_context()
-        # Without a context, httpx would load all root certificates for each connection, even for plain HTTP.
-        self.transport = transport(tls or ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT))
+        self.transport = transport
 
     async def run(self, call: Call[T], deadline: float) -> list[T]:
         """Returns the result of each entry, or raises an error if any failed."""
@@ -239,7 +232,7 @@ class Cluster:
                 return
             _log.debug("attempt %d failed: %s", number, temporary[0])
 
-            if _is_tls_mismatch(attempt.error):
+            if attempt.tls_mismatch:
                 untrusted.add(index)
             if len(untrusted) == len(self._servers) and not any(entry.maybe_applied for entry in pending):
                 return  # waiting does not fix a configuration
@@ -291,41 +284,36 @@ class Cluster:
             index = (visit.index + 1) % len(self._servers)
             self._visit = _Visit(index, reconnect=attempt.response is None)
 
-    def _request(self, server: str, call: Call[T], pending: list[Entry]) -> httpx.Request:
-        headers = self._headers.copy()
+    def _request(self, server: Server, call: Call[T], pending: list[Entry]) -> Request:
+        body = call.encode(pending)
+        headers = {"Host": server.authority, **self._headers}
         if call.method == "POST":
             headers["Content-Type"] = "application/json"
             if call.envelope is None:
                 headers["Idempotency-Key"] = new_id()  # only tells load balancers that they may retry a batch
-        try:
-            return httpx.Request(call.method, server + call.target, headers=headers, content=call.encode(pending))
-        except httpx.InvalidURL as error:
-            raise InvalidError(f"the request cannot be encoded: {error}") from None
+        return Request(server, call.method, server.path + call.target, headers, body)
 
 
-def _base_url(address: str, require_tls: bool) -> str:
+def _parse_address(address: str, tls: ssl.SSLContext | None) -> Server:
     if "@" in address:  # do not quote a password
         raise InvalidError("a server address must not contain a user name or password: pass the token separately")
     malformed = InvalidError(f"server address {address!r} is malformed: use host:port, or an http or https URL")
     if "://" not in address:
         if not re.search(r":\d+$", address):
             raise malformed
-        address = ("https://" if require_tls else "http://") + address
+        address = ("https://" if tls else "http://") + address
     try:
-        url = httpx.URL(address)
-        url.host.encode("idna")  # as the socket module will
-    except (httpx.InvalidURL, UnicodeError):
+        url = parse_url(address)
+        host = (url.host or "").strip("[]")
+        host.encode("idna")  # as the socket module will
+    except ValueError:
         raise malformed from None
-    valid_port = url.port is None or 0 < url.port < 65536
-    if url.scheme not in ("http", "https") or not url.host or not valid_port or re.search("[?#]", address):
+    if url.scheme not in ("http", "https") or not host or url.port == 0 or re.search(r"[?#\s]", address):
         raise malformed
-    if require_tls and url.scheme == "http":
+    if url.scheme == "https":
+        tls = tls or ssl.create_default_context()
+    elif tls:
         raise InvalidError(f"server address {address!r} is not encrypted, but tls is set: use https")
-    return str(url).rstrip("/")
-
-
-def _is_tls_mismatch(error: BaseException | None) -> bool:
-    """Reports whether the server has an untrusted certificate, or no TLS."""
-    while error is not None and not isinstance(error, ssl.SSLError):
-        error = error.__cause__ or error.__context__
-    return getattr(error, "reason", None) in ("CERTIFICATE_VERIFY_FAILED", "WRONG_VERSION_NUMBER")
+    default_port = 443 if tls else 80
+    path = (url.path or "").rstrip("/")
+    return Server(host, url.port or default_port, str(url.netloc), path, tls)

@@ -12,13 +12,13 @@ from dataclasses import replace
 from datetime import date, timedelta
 from decimal import Decimal
 from types import EllipsisType
-from typing import Any, ClassVar, Literal, TypeVar
+from typing import Any, Literal, TypeVar
 from urllib.parse import urlencode
 
 from . import _wire
 from ._call import Call, Cluster, Entry
 from ._errors import InvalidError
-from ._transport import AsyncioTransport, Transport
+from ._transport import Transport
 from ._types import (
     Consumption,
     Counter,
@@ -60,12 +60,10 @@ _USAGE_PAGE_ROWS = 10_000
 
 
 class AsyncClient:
-    """A client for asyncio. It has the same arguments and methods as Client.
+    """A client for asyncio, which needs the extra "async". It has the same arguments and methods as Client.
 
     A canceled write may still be applied. To be able to repeat it, pass an ID from new_id.
     """
-
-    _transport: ClassVar[type[Transport]] = AsyncioTransport
 
     def __init__(
         self,
@@ -78,7 +76,12 @@ class AsyncClient:
         attempt_timeout: float = DEFAULT_ATTEMPT_TIMEOUT,
     ) -> None:
         self._tenant = check_text("tenant", tenant)
-        self._cluster = Cluster(servers, token, tls, timeout, attempt_timeout, self._transport)
+        self._cluster = Cluster(servers, token, tls, timeout, attempt_timeout, self._new_transport())
+
+    def _new_transport(self) -> Transport:
+        from ._aiohttp import AsyncioTransport  # aiohttp is optional
+
+        return AsyncioTransport()
 
     def with_tenant(self, tenant: str) -> AsyncClient:
         """Returns a client for another tenant that shares this client's connections."""

@@ -83,7 +83,7 @@ def encode_text(field: str, value: str) -> bytes:
 
 
 def encode_segment(field: str, value: str) -> str:
-    # Without the escaped dots, httpx would remove the names "." and ".." from the path.
+    # Without the escaped dots, a proxy could remove the names "." and ".." from the path.
     return quote(check_text(field, value), safe="").replace(".", "%2E")
 
 
