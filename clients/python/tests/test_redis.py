@@ -10,11 +10,14 @@ from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 import redis
 import redis.asyncio
 from harness import DEAD_ADDRESS, PATIENCE, Node, Proxy, run_node
+from redis.backoff import NoBackoff
+from redis.retry import Retry
 
 from quipu_client.redis import _STATEFUL, _WITHOUT_ID, DjangoRedis, Redis, UnknownOutcomeError, UnsupportedError
 
@@ -254,6 +257,106 @@ def test_failure_to_connect_is_not_unknown() -> None:
     client.retry_timeout = 0
     with pytest.raises(redis.ConnectionError):
         client.incr("c")
+
+
+@pytest.fixture
+def sleep(monkeypatch: pytest.MonkeyPatch) -> Mock:
+    """Replaces the pause before a retry. By default, a retry fails the test."""
+    sleep = Mock(side_effect=AssertionError("the call was retried"))
+    monkeypatch.setattr("quipu_client.redis.time", Mock(sleep=sleep, monotonic=lambda: 0))
+    monkeypatch.setattr("redis.retry.sleep", Mock())
+    return sleep
+
+
+@pytest.fixture(params=["constructor", "URL", "pool", "blocking pool"])
+def create(request: pytest.FixtureRequest) -> Callable[..., Redis]:
+    def create(address: str, **options: Any) -> Any:
+        options["db"] = next(databases)
+        if request.param == "constructor":
+            host, port = address.split(":")
+            return Redis(host, int(port), **options)
+        if request.param == "URL":
+            return Redis.from_url(f"redis://{address}", **options)
+        pool = redis.ConnectionPool if request.param == "pool" else redis.BlockingConnectionPool
+        return Redis.from_pool(pool.from_url(f"redis://{address}", **options))
+
+    return create
+
+
+def assert_calls_fail(client: Any, error: type[Exception]) -> None:
+    calls: list[Callable[[], object]] = [
+        lambda: client.incr("c"),
+        lambda: client.get("c"),
+        lambda: client.register_script(SCRIPT)(["c"], [1]),
+        client.pipeline().incr("c").execute,
+        client.pipeline().get("c").execute,
+        client.pipeline(transaction=False).incr("c").incr("c").execute,
+    ]
+    for call in calls:
+        with pytest.raises(error):
+            call()
+
+
+@pytest.mark.parametrize(
+    "limit", [{"retry": Retry(NoBackoff(), 0)}, {"socket_timeout": 1}, {"socket_connect_timeout": 1}]
+)
+def test_limit_holds_if_server_is_down(create: Any, sleep: Mock, limit: dict[str, Any]) -> None:
+    assert_calls_fail(create(DEAD_ADDRESS, **limit), redis.ConnectionError)
+
+
+def test_limit_holds_if_server_is_silent(create: Any, sleep: Mock) -> None:
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        client = create(f"127.0.0.1:{server.getsockname()[1]}", socket_timeout=0.001)
+        assert_calls_fail(client, redis.TimeoutError)
+
+
+def test_limit_holds_if_server_has_gone_down(create: Any, sleep: Mock, tmp_path: Path) -> None:
+    with run_node(tmp_path) as node:
+        client = create(node.resp, socket_timeout=PATIENCE)
+        client.ping()
+    assert_calls_fail(client, redis.ConnectionError)
+
+
+def test_pool_timeout_holds(node: Node, sleep: Mock) -> None:
+    pool = redis.BlockingConnectionPool.from_url(f"redis://{node.resp}", max_connections=1, timeout=0)
+    with Redis(connection_pool=pool, single_connection_client=True):
+        assert_calls_fail(Redis(connection_pool=pool), redis.ConnectionError)
+
+
+def test_failed_health_check_is_not_unknown(client: Any, sleep: Mock) -> None:
+    connection = client.connection_pool.get_connection()
+    connection.check_health = Mock(side_effect=redis.TimeoutError)
+    client.connection_pool.release(connection)
+    with pytest.raises(redis.TimeoutError):
+        client.incr("c")
+
+
+def script_outage(proxy: Proxy, sleep: Mock, *states: str) -> None:
+    """Makes the proxy "up" or "down" for the new connections of each attempt."""
+    handlers = (Relay if state == "up" else socketserver.BaseRequestHandler for state in states)
+    proxy.RequestHandlerClass = next(handlers)
+    sleep.side_effect = lambda _: setattr(proxy, "RequestHandlerClass", next(handlers, Relay))
+
+
+def test_defaults_outlast_an_outage(create: Any, proxy: Proxy, sleep: Mock) -> None:
+    script_outage(proxy, sleep, "down", "down", "up")
+    assert create(proxy.address).incr("c") == 1
+
+
+def test_sent_write_outlasts_limits(create: Any, proxy: Proxy, sleep: Mock) -> None:
+    script_outage(proxy, sleep, "up", "down", "up")
+    proxy.faults = [LOST_REPLY]
+    assert create(proxy.address, retry=Retry(NoBackoff(), 0)).incr("c") == 1
+
+
+def test_forgotten_connections_cost_one_attempt(client: Any, sleep: Mock) -> None:
+    pool = client.connection_pool
+    for connection in [pool.get_connection() for _ in range(5)]:
+        connection._sock = Mock(wraps=connection._sock, sendall=Mock(side_effect=ConnectionResetError(0)))
+        pool.release(connection)
+    sleep.side_effect = lambda _: pool.get_connection()  # another caller takes the closed connection
+    assert client.incr("c") == 1
+    assert sleep.call_count == 1
 
 
 def test_reloaded_script_keeps_its_id(client: Any, proxy: Proxy) -> None:

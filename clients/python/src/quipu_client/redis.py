@@ -4,6 +4,7 @@ Replace `from redis import Redis` by `from quipu_client.redis import Redis`.
 """
 
 import hashlib
+import inspect
 import time
 from collections import OrderedDict
 from collections.abc import Callable
@@ -35,6 +36,11 @@ _WITHOUT_ID = {
 # fmt: on
 _STATEFUL = {"AUTH", "DISCARD", "EXEC", "HELLO", "MULTI", "RESET", "SELECT", "UNWATCH", "WATCH"}
 _MAX_SCRIPTS = 1000
+_DEFAULT_LIMITS = {
+    name: inspect.signature(redis.Redis.__init__).parameters[name].default
+    for name in ["retry", "socket_connect_timeout", "socket_timeout"]
+}
+_DEFAULT_POOL_TIMEOUT = inspect.signature(redis.BlockingConnectionPool).parameters["timeout"].default
 
 
 class UnknownOutcomeError(_errors.UnknownOutcomeError, redis.RedisError):
@@ -125,31 +131,44 @@ class Redis(redis.Redis):
     def _write(self, commands: list[_Command], send: Callable[[Any], list[Any]]) -> list[Any]:
         """Retries send, and returns a reply or an error for each command. It raises an error that concerns them all.
 
-        It bypasses the retries of redis-py, which would hide that an attempt may have been applied.
+        redis-py only retries connecting. Its other retries would hide that an attempt may have been applied.
         """
         deadline = time.monotonic() + self.retry_timeout
+        writes = any(command.id for command in commands)
         maybe_applied = False
+        reconnect = False
         for delay in backoff():
             connection = replies = None
+            sent = False
             try:
                 connection = self.connection_pool.get_connection()
+                if reconnect:  # a gateway that forgot one idle connection may have forgotten all
+                    connection.disconnect()
+                    connection.connect()
+                connection.check_health()  # within send, a failed PING would look like a lost write
+                sent = True
                 replies = send(connection)
                 errors = [reply for reply in replies if isinstance(reply, redis.RedisError)]
-                maybe_applied |= len(errors) < len(replies) and any(map(_is_temporary, errors))
+                if writes and len(errors) < len(replies):
+                    maybe_applied |= any(map(_is_temporary, errors))
             except BaseException as error:
                 if connection is not None:
                     connection.disconnect()  # it may have unread replies
+                    reconnect = True
                 if not isinstance(error, redis.RedisError):
                     raise
                 errors = [error]
             finally:
                 if connection is not None:
                     self.connection_pool.release(connection)
-            maybe_applied |= connection is not None and not all(map(_is_refusal, errors))
+            if writes and sent:
+                maybe_applied |= not all(map(_is_refusal, errors))
+            if not sent and not maybe_applied and _has_own_limits(self.connection_pool):
+                break
             if not any(map(_is_temporary, errors)) or time.monotonic() + delay >= deadline:
                 break
             time.sleep(delay)
-        if errors and maybe_applied and any(command.id for command in commands):
+        if errors and maybe_applied:
             raise _unknown([command.unanswered() for command in commands]) from errors[0]
         if replies is None:
             raise errors[0]
@@ -264,6 +283,15 @@ class _Pipeline(Pipeline):
                 # A ConnectionError would suggest that the whole pipeline is safe to repeat.
                 raise redis.RedisError(f"the pipeline stopped after {len(replies)} commands: {error}") from error
         return replies
+
+
+def _has_own_limits(pool: redis.ConnectionPool) -> bool:
+    """Reports whether the application has chosen how long to wait for a connection."""
+    if isinstance(pool, redis.BlockingConnectionPool) and pool.timeout != _DEFAULT_POOL_TIMEOUT:
+        return True
+    limits = {name: value for name, value in pool.connection_kwargs.items() if name in _DEFAULT_LIMITS}
+    # The constructor of Redis passes every default to its pool. Other pools get none.
+    return limits not in ({}, _DEFAULT_LIMITS)
 
 
 def _text(word: object) -> str:
