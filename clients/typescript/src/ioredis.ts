@@ -5,12 +5,24 @@
 // commands after it reconnects.
 import { Command, type Pipeline, type Redis } from 'ioredis';
 import { kExec } from 'ioredis/built/autoPipelining.js';
+import { DEFAULT_REDIS_OPTIONS } from 'ioredis/built/redis/RedisOptions.js';
 import { newId } from './encode.js';
 import { BatchError, invalid, NotAppliedError, QuipuError, UnknownOutcomeError } from './errors.js';
 import { type Step, splitIntoRuns, WRITES } from './pipeline.js';
 import { backoffMs, checkTimeout, DEFAULT_ATTEMPT_TIMEOUT_MS, DEFAULT_TIMEOUT_MS, wait } from './time.js';
 
 const RETRYABLE = /^(UNKNOWN|TRYAGAIN|BUSY|RATELIMIT) /;
+
+/** The options of ioredis that limit how long a command waits for a connection. */
+const LIMITS = [
+  'commandTimeout',
+  'connectTimeout',
+  'enableOfflineQueue',
+  'maxRetriesPerRequest',
+  'retryStrategy',
+  'socketTimeout',
+] as const;
+const DEFAULTS = { ...DEFAULT_REDIS_OPTIONS, socketTimeout: DEFAULT_ATTEMPT_TIMEOUT_MS };
 
 /** The buffer of a pipeline, or undefined for a single command. */
 type Stream = Parameters<Redis['sendCommand']>[1];
@@ -24,7 +36,7 @@ export interface OnceOptions {
  * Makes the writes of an ioredis client and of its duplicates exactly-once. It modifies and returns the client.
  *
  * A write that may have been applied fails with {@link UnknownOutcomeError}, and such a transaction with
- * {@link BatchError}. Refusals remain the errors of ioredis.
+ * {@link BatchError}. Refusals and failures to connect remain the errors of ioredis.
  */
 export function once<T extends Redis>(redis: T, options: OnceOptions = {}): T {
   if (redis.isCluster) throw invalid('the client', 'must not be a Cluster: every Quipu node serves all keys');
@@ -51,10 +63,17 @@ class Substitute extends Command {
   }
 }
 
-/** Combines the commands of one tick into one socket write. The buffer of ioredis would wait for a whole pipeline. */
+/**
+ * Carries one attempt of a command or transaction. ioredis keeps it with each queued command.
+ *
+ * The commands of one tick leave in one socket write. The buffer of ioredis would wait for a whole pipeline.
+ */
 class CorkedStream {
   readonly isPipeline = true;
   readonly destination: { redis: Redis };
+  written = false;
+  /** Set if a command failed before any was written. None of them may be written afterward. */
+  failure: Error | undefined;
 
   constructor(redis: Redis) {
     this.destination = { redis };
@@ -66,6 +85,7 @@ class CorkedStream {
       socket.cork();
       process.nextTick(() => socket.uncork());
     }
+    this.written = true;
     socket.write(data);
   }
 }
@@ -74,7 +94,6 @@ class Interceptor {
   readonly #redis: Redis;
   readonly #send: Redis['sendCommand'];
   readonly #timeoutMs: number;
-  readonly #stream: CorkedStream;
   readonly #runningPipelines = new Set<Promise<void>>();
   /** Collects the commands that a pipeline submits during its exec method. */
   #submitted: Command[] | undefined;
@@ -83,7 +102,6 @@ class Interceptor {
     this.#redis = redis;
     this.#send = redis.sendCommand.bind(redis);
     this.#timeoutMs = timeoutMs;
-    this.#stream = new CorkedStream(redis);
   }
 
   /** Takes over the sending of a pipeline or transaction. ioredis still gathers the results of its commands. */
@@ -106,6 +124,13 @@ class Interceptor {
   }
 
   sendCommand(command: Command, stream: Stream): unknown {
+    // ioredis leaves a command in its queue after a timeout. A transaction is dropped only as
+    // a whole, and a late QUIT must still close the connection.
+    if (stream instanceof CorkedStream && stream.failure) {
+      command.reject(stream.failure);
+      return command.promise;
+    }
+    if (command.isSettled && !command.inTransaction && command.name !== 'quit') return command.promise;
     // These come from a queue of ioredis, after it has connected.
     if (command instanceof Substitute || stream instanceof CorkedStream) return this.#send(command, stream);
     if (stream) {
@@ -113,10 +138,10 @@ class Interceptor {
       this.#submitted.push(command);
       return command.promise;
     }
-    this.#check(command, stream); // throwing also stops a caller that does not await the command
+    this.#check(command, false); // throwing also stops a caller that does not await the command
     const name = command.name.toLowerCase();
     if (WRITES.has(name)) {
-      this.#write(command, stream, withId(command)).then(command.resolve, command.reject);
+      this.#write(command, new CorkedStream(this.#redis), withId(command)).then(command.resolve, command.reject);
     } else if (name === 'quit' && this.#runningPipelines.size > 0) {
       Promise.all(this.#runningPipelines)
         .then(() => this.#send(command))
@@ -128,18 +153,18 @@ class Interceptor {
   }
 
   /** Throws if the command would behave differently when it is resent on a new connection. */
-  #check(command: Command, stream: Stream): void {
+  #check(command: Command, pipelined: boolean): void {
     const name = command.name.toLowerCase();
     const refuse = (remedy: string) => invalid(name.toUpperCase(), `would not survive a reconnection: ${remedy}`);
     if (name === 'watch') throw refuse('use a script');
-    if (name === 'multi' && !stream) throw refuse('chain the commands, as in redis.multi().incr(key).exec()');
+    if (name === 'multi' && !pipelined) throw refuse('chain the commands, as in redis.multi().incr(key).exec()');
     if (name === 'select' && command.args[0] !== String(this.#redis.options.db)) throw refuse('set the option db');
   }
 
   async #sendPipeline(commands: Command[]): Promise<void> {
     let finished = 0;
     try {
-      for (const command of commands) this.#check(command, this.#stream);
+      for (const command of commands) this.#check(command, true);
       for (const run of splitIntoRuns(commands)) {
         for (const step of run) this.#sendStep(step);
         const results = await Promise.all(run.flat().map((command) => command.promise.catch((error) => error)));
@@ -148,6 +173,9 @@ class Interceptor {
         const cause = results.flat().find((result) => result instanceof QuipuError && result.outcome === 'unknown');
         if (cause)
           throw new NotAppliedError('unsent', 'the command was not sent: an earlier write is unknown', { cause });
+        // Otherwise, each of the remaining runs would wait for a connection again.
+        const failure = results.find((result) => result instanceof Error && result.name !== 'ReplyError');
+        if (failure) throw failure;
       }
     } catch (error) {
       for (const command of commands.slice(finished)) command.reject(error as Error);
@@ -155,7 +183,7 @@ class Interceptor {
   }
 
   #sendStep(step: Step): void {
-    const stream = this.#stream;
+    const stream = new CorkedStream(this.#redis);
     const ids: (string | undefined)[] = []; // for each command after MULTI; a read has no ID
     for (const [index, command] of step.entries()) {
       // With these fields, ioredis resends either all of a step or none of it.
@@ -168,10 +196,14 @@ class Interceptor {
         this.#write(command, stream, args).then(command.resolve, command.reject);
       } else if (name === 'multi') {
         this.#attempt(command, stream, name, [])
-          .then(({ result }) => unwrap(result))
+          .then(({ result }) => {
+            // Reads have no deadline of their own.
+            if (stream.failure) for (const member of step) member.reject(stream.failure);
+            return unwrap(result);
+          })
           .then(command.resolve, command.reject);
       } else if (name === 'exec') {
-        this.#exec(command, ids).then(command.resolve, command.reject);
+        this.#exec(command, stream, ids).then(command.resolve, command.reject);
       } else {
         ids.push(undefined);
         this.#send(command, stream);
@@ -179,14 +211,15 @@ class Interceptor {
     }
   }
 
-  async #write(command: Command, stream: Stream, args: Command['args']): Promise<unknown> {
+  async #write(command: Command, stream: CorkedStream, args: Command['args']): Promise<unknown> {
     const id = String(args[0]);
     const deadline = performance.now() + this.#timeoutMs;
     let maybeApplied = false;
     for (let failures = 1; ; failures++) {
       const { result, resent } = await this.#attempt(command, stream, 'QUIPU.ONCE', args, deadline);
       if (!(result instanceof Error)) return result;
-      if (resent || isUnknown(result)) maybeApplied = true;
+      if (stream.written) maybeApplied ||= resent || isUnknown(result);
+      else if (!maybeApplied && hasOwnLimits(this.#redis)) throw result;
 
       const delay = backoffMs(failures);
       const temporary = result.name !== 'ReplyError' || RETRYABLE.test(result.message);
@@ -200,11 +233,13 @@ class Interceptor {
         throw maybeApplied ? new UnknownOutcomeError(id, result) : result;
       }
       await wait(delay);
+      stream = new CorkedStream(this.#redis);
     }
   }
 
-  async #exec(command: Command, ids: (string | undefined)[]): Promise<unknown> {
-    const { result, resent } = await this.#attempt(command, this.#stream, 'exec', []);
+  async #exec(command: Command, stream: CorkedStream, ids: (string | undefined)[]): Promise<unknown> {
+    const { result, resent } = await this.#attempt(command, stream, 'exec', []);
+    if (stream.failure) throw stream.failure;
     const isInDoubt = (reply: unknown) => reply instanceof Error && (resent || isUnknown(reply));
 
     if (Array.isArray(result)) {
@@ -222,7 +257,7 @@ class Interceptor {
   /** Sends a substitute for a command. The result is its reply or its error. */
   async #attempt(
     command: Command,
-    stream: Stream,
+    stream: CorkedStream,
     name: string,
     args: Command['args'],
     deadline = performance.now() + this.#timeoutMs,
@@ -231,9 +266,15 @@ class Interceptor {
     substitute.pipelineIndex = command.pipelineIndex;
     substitute.inTransaction = command.inTransaction;
     const reply = Promise.resolve(this.#send(substitute, stream)).catch((error: unknown) => error);
-    const result = await wait(deadline - performance.now(), undefined, reply);
-    return { result: result === undefined ? new Error('the command timed out') : result, resent: substitute.sends > 1 };
+    let result = await wait(deadline - performance.now(), undefined, reply);
+    if (result === undefined) result = new Error('the command timed out');
+    if (!stream.written) stream.failure ??= result as Error;
+    return { result, resent: substitute.sends > 1 };
   }
+}
+
+function hasOwnLimits(redis: Redis): boolean {
+  return LIMITS.some((name) => redis.options[name] !== DEFAULTS[name]);
 }
 
 /** Returns the arguments of QUIPU.ONCE for a write. The first is the ID. */
@@ -249,7 +290,7 @@ function unwrap(result: unknown): unknown {
   return result;
 }
 
-/** Only the server can refuse a command. After any other error, the command may be in flight or still queued. */
+/** Only the server can refuse a command that was sent. After any other error, it may be in flight. */
 function isUnknown(error: Error): boolean {
   return error.name !== 'ReplyError' || error.message.startsWith('UNKNOWN ');
 }

@@ -2,8 +2,9 @@ import assert from 'node:assert/strict';
 import { once as event } from 'node:events';
 import { type AddressInfo, createConnection, createServer, type Socket } from 'node:net';
 import { after, before, type TestContext, test } from 'node:test';
+import { inspect } from 'node:util';
 import { Redis, type RedisOptions } from 'ioredis';
-import { BatchError, NotAppliedError, newId, UnknownOutcomeError } from 'quipu-client';
+import { BatchError, NotAppliedError, newId, QuipuError, UnknownOutcomeError } from 'quipu-client';
 import { once } from 'quipu-client/ioredis';
 import { failure, type Node, startNode } from './helpers.js';
 
@@ -26,10 +27,15 @@ const reply =
   (client) =>
     client.write(`${text}\r\n`);
 
+type Options = Omit<RedisOptions, 'replyMapping'>;
+
 /** Connects through a proxy that applies the faults to the first chunks that contain an increment. */
-async function connect(t: TestContext, faults: Fault[], options: Omit<RedisOptions, 'replyMapping'> = {}) {
+async function connect(t: TestContext, faults: Fault[], options: Options = {}) {
   const sent: string[] = [];
+  /** While outage is set, it handles new connections. */
+  const gateway: { outage?: (client: Socket) => void } = {};
   const proxy = createServer((client) => {
+    if (gateway.outage) return gateway.outage(client.on('error', () => {}));
     const server = createConnection(node.redisPort, '127.0.0.1');
     server.on('error', () => client.destroy()).pipe(client);
     client.on('error', () => server.destroy()).on('close', () => server.destroy());
@@ -49,7 +55,7 @@ async function connect(t: TestContext, faults: Fault[], options: Omit<RedisOptio
     redis.disconnect();
     proxy.close();
   });
-  return { redis, sent };
+  return { redis, sent, gateway };
 }
 
 const SCRIPT = "return redis.call('INCRBY', KEYS[1], 2)";
@@ -100,7 +106,83 @@ test('a refusal is unknown only after an attempt that may have been applied', as
 
 test('a write without a reply is unknown at its deadline', async (t) => {
   const { redis } = await connect(t, [() => {}]);
+  await redis.ping();
   await failure(UnknownOutcomeError, once(redis, { timeoutMs: 1 }).incr('n'));
+});
+
+/** Unlike events.once, it ignores connection errors. */
+const next = (redis: Redis, name: string) => new Promise((resolve) => redis.once(name, resolve));
+const hangUp = (client: Socket) => client.destroy();
+
+const limits: [Options, RegExp][] = [
+  [{ enableOfflineQueue: false }, /enableOfflineQueue/],
+  [{ maxRetriesPerRequest: 0 }, /max retries/],
+  [{ retryStrategy: () => 1 }, /max retries/],
+  [{ retryStrategy: () => null }, /Connection is closed/],
+  [{ commandTimeout: 20, maxRetriesPerRequest: null }, /Command timed out/],
+];
+
+for (const [options, want] of limits) {
+  for (const state of ['was never up', 'has gone down', 'is silent']) {
+    test(`${inspect(options)} holds if the server ${state}`, async (t) => {
+      const { redis, sent, gateway } = await connect(t, []);
+      redis.on('error', () => {});
+      if (state === 'has gone down') {
+        await redis.ping();
+        redis.disconnect(true);
+        await next(redis, 'close');
+      }
+      gateway.outage = state === 'is silent' ? (client) => client.resume() : hangUp;
+      Object.assign(redis.options, options, { socketTimeout: 30 });
+      // Only the options can end these calls.
+      once(redis, { timeoutMs: 2 ** 30 });
+      const calls = [redis.incr('n'), redis.get('n'), redis.eval(SCRIPT, 1, 'n'), runAll(redis, 'multi', 'GET n')];
+      const pipeline = runAll(redis, 'pipeline', 'GET n, INCR n');
+      const errors = await Promise.all(calls.map((call) => failure(Error, call)));
+      const pipelineErrors = new Set((await pipeline)?.map(([error]) => error));
+      assert.equal(pipelineErrors.size, 1);
+      for (const error of [...errors, ...pipelineErrors]) {
+        assert.ok(!(error instanceof QuipuError));
+        assert.match(String(error), want);
+      }
+
+      gateway.outage = undefined;
+      Object.assign(redis.options, { commandTimeout: undefined, socketTimeout: 7000 });
+      await (redis.status === 'end' ? redis.connect() : next(redis, 'ready'));
+      await redis.ping();
+      assert.doesNotMatch(sent.join(), /^(QUIPU.ONCE|get|multi|exec)$/im);
+    });
+  }
+}
+
+test('a write that is still queued at its deadline is never sent', async (t) => {
+  const { redis, sent, gateway } = await connect(t, [], { maxRetriesPerRequest: null });
+  gateway.outage = hangUp;
+  once(redis, { timeoutMs: 1 }).on('error', () => {});
+  await assert.rejects(redis.incr('n'), { name: 'Error' });
+  await assert.rejects(runAll(redis, 'multi', 'GET n'), { name: 'Error' });
+  gateway.outage = undefined;
+  await redis.ping();
+  assert.doesNotMatch(sent.join(), /^(QUIPU.ONCE|get|multi|exec)$/im);
+});
+
+test('by default, a write outlasts the retries of ioredis', async (t) => {
+  const { redis, gateway } = await connect(t, [], { retryStrategy: undefined });
+  gateway.outage = hangUp;
+  redis.on('error', () => {});
+  Object.assign(redis, { retryAttempts: 20 }); // the next failure empties the queue
+  const write = redis.incr('n');
+  await assert.rejects(redis.get('n'), /max retries/);
+  gateway.outage = undefined;
+  await redis.connect();
+  assert.equal(await write, 1);
+});
+
+test('a sent write is retried despite options that fail fast', async (t) => {
+  const options = { enableOfflineQueue: false, maxRetriesPerRequest: 0, retryStrategy: () => 100 };
+  const { redis } = await connect(t, [loseReply], options);
+  await next(redis, 'ready');
+  assert.equal(await redis.incr('n'), 1);
 });
 
 /** Replaces each result of exec with its value, or with the code or name of its error. */

@@ -24,7 +24,8 @@ function flexible(options) {
 async function main() {
   const ioredis = new IORedis(process.env.REDIS_URL).on('error', ignore);
   const nodeRedis = await createClient({ url: process.env.REDIS_URL }).on('error', ignore).connect();
-  const connectFaulty = () => once(new IORedis(process.env.FAULTY_REDIS_URL, { retryStrategy: () => 1 }), { timeoutMs: 60_000 })
+  const reconnect = { retryStrategy: () => 1, maxRetriesPerRequest: null };
+  const connectFaulty = () => once(new IORedis(process.env.FAULTY_REDIS_URL, reconnect), { timeoutMs: 60_000 })
     .on('error', ignore);
   const [commands, scripts] = [connectFaulty(), connectFaulty()];
   const store = new RedisStore({ sendCommand: (...command) => ioredis.call(...command) });
