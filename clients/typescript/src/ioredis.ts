@@ -3,6 +3,7 @@
 // Every command of an ioredis client passes through its sendCommand method, also in pipelines and transactions. once
 // replaces that method, and sends each write as QUIPU.ONCE with an ID. That also makes it safe for ioredis to resend
 // commands after it reconnects.
+import { types } from 'node:util';
 import { Command, type Pipeline, type Redis } from 'ioredis';
 import { kExec } from 'ioredis/built/autoPipelining.js';
 import { DEFAULT_REDIS_OPTIONS } from 'ioredis/built/redis/RedisOptions.js';
@@ -174,7 +175,7 @@ class Interceptor {
         if (cause)
           throw new NotAppliedError('unsent', 'the command was not sent: an earlier write is unknown', { cause });
         // Otherwise, each of the remaining runs would wait for a connection again.
-        const failure = results.find((result) => result instanceof Error && result.name !== 'ReplyError');
+        const failure = results.find((result) => isError(result) && result.name !== 'ReplyError');
         if (failure) throw failure;
       }
     } catch (error) {
@@ -217,7 +218,7 @@ class Interceptor {
     let maybeApplied = false;
     for (let failures = 1; ; failures++) {
       const { result, resent } = await this.#attempt(command, stream, 'QUIPU.ONCE', args, deadline);
-      if (!(result instanceof Error)) return result;
+      if (!isError(result)) return result;
       if (stream.written) maybeApplied ||= resent || isUnknown(result);
       else if (!maybeApplied && hasOwnLimits(this.#redis)) throw result;
 
@@ -240,7 +241,7 @@ class Interceptor {
   async #exec(command: Command, stream: CorkedStream, ids: (string | undefined)[]): Promise<unknown> {
     const { result, resent } = await this.#attempt(command, stream, 'exec', []);
     if (stream.failure) throw stream.failure;
-    const isInDoubt = (reply: unknown) => reply instanceof Error && (resent || isUnknown(reply));
+    const isInDoubt = (reply: unknown) => isError(reply) && (resent || isUnknown(reply));
 
     if (Array.isArray(result)) {
       return result.map((reply, i) => (ids[i] && isInDoubt(reply) ? new UnknownOutcomeError(ids[i], reply) : reply));
@@ -285,8 +286,13 @@ function withId(command: Command): Command['args'] {
   return command.name.toLowerCase() === 'quipu.once' ? command.args : [newId(), command.name, ...command.args];
 }
 
+/** Under Jest, socket errors are from another realm, and fail instanceof. */
+function isError(result: unknown): result is Error {
+  return result instanceof Error || types.isNativeError(result);
+}
+
 function unwrap(result: unknown): unknown {
-  if (result instanceof Error) throw result;
+  if (isError(result)) throw result;
   return result;
 }
 

@@ -3,6 +3,7 @@ import { once as event } from 'node:events';
 import { type AddressInfo, createConnection, createServer, type Socket } from 'node:net';
 import { after, before, type TestContext, test } from 'node:test';
 import { inspect } from 'node:util';
+import { runInNewContext } from 'node:vm';
 import { Redis, type RedisOptions } from 'ioredis';
 import { BatchError, NotAppliedError, newId, QuipuError, UnknownOutcomeError } from 'quipu-client';
 import { once } from 'quipu-client/ioredis';
@@ -362,6 +363,12 @@ for (const [setup, commands, replies, k] of rejections) {
 test('the commands of an automatic pipeline are independent', async (t) => {
   const { redis } = await connect(t, [], { enableAutoPipelining: true });
   assert.deepEqual(await Promise.all([redis.get('n'), redis.incr('n')]), [null, 1]);
+});
+
+test('an error from another realm is not taken for a reply', async (t) => {
+  const error = runInNewContext("new Error('read ECONNRESET')");
+  const { redis } = await connect(t, [() => redis.commandQueue.shift()?.command.reject(error)]);
+  assert.equal(await redis.incr('n'), 1);
 });
 
 test('a silent connection is replaced', async (t) => {
