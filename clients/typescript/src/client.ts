@@ -113,7 +113,7 @@ export class Client {
    * @throws {BatchError} if any of several operations fails. A single operation throws its own error.
    */
   async batch(operations: readonly Operation[], options: BatchOptions = {}): Promise<wire.Result[]> {
-    const { atomic, ...call } = { atomic: false, ...options };
+    const { atomic = false, ...call } = options;
     if (typeof atomic !== 'boolean') throw invalid('atomic', 'must be true or false');
     checkReadsFollowWrites(operations);
     const entries = operations.map((operation) => this.#encodeOperation(operation));
@@ -135,7 +135,7 @@ export class Client {
 
   /** Returns the history of the events with a name. It fetches all pages of the report. */
   async usage(name: string, options: UsageOptions = {}): Promise<UsageReport> {
-    const { signal, timeoutMs, labels, by, ...rest } = { labels: {}, by: [], ...options };
+    const { signal, timeoutMs, labels, by = [], ...rest } = { labels: {}, ...options };
     const query: Query = { label: encodeLabelFilters(labels), ...rest, name };
     const groups = [by].flat().map((group) => checkName('by', group));
     if (groups.length > 0) query.by = groups.join(',');
@@ -173,16 +173,14 @@ export class Client {
     options: ReserveOptions = {},
   ): Promise<wire.Reservation> {
     const { id = newId(), ttlMs, ...call } = options;
-    const reserve: wire.Reserve = { quotas: [...quotas], amount };
-    if ('ttlMs' in options) reserve.ttlMs = ttlMs;
+    const reserve = { quotas: [...quotas], amount, ttlMs };
     return (await this.#sendQuota({ id, reserve }, call)) as wire.Reservation;
   }
 
   /** Counts the real amount of a reservation, even above the limit. An amount of 0 cancels the reservation. */
   async settle(id: string, amount: Amount, options: SettleOptions = {}): Promise<wire.Reservation> {
     const { quotas, ...call } = options;
-    const settle: wire.Settle = { amount };
-    if ('quotas' in options) settle.quotas = quotas && [...quotas];
+    const settle = { quotas: quotas && [...quotas], amount };
     return (await this.#sendQuota({ id, settle }, call)) as wire.Reservation;
   }
 

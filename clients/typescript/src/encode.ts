@@ -11,7 +11,9 @@ const MAX_NAME_BYTES = 512;
 const MAX_PLACES = 18;
 const MAX_AMOUNT_LENGTH = 128;
 const DECIMAL = /^-?(0|[1-9]\d*)(?:\.(\d+))?(?:e([+-]?\d+))?$/i;
-const AMOUNT_FIELDS = new Set(['delta', 'value', 'amount', 'lower', 'upper', 'limit']);
+const BOUND_FIELDS = new Set(['lower', 'upper']);
+// The following must not be undefined. If they were omitted, the server would count 1, or select all subjects.
+const AMOUNT_FIELDS = new Set(['delta', 'value', 'amount', 'limit']);
 const NAME_FIELDS = new Set(['name', 'item', 'subject']);
 
 /** Returns a new request ID, which is a UUIDv7 (RFC 9562). */
@@ -44,7 +46,6 @@ function checkText(field: string, text: unknown): string {
   return text;
 }
 
-/** Refuses undefined too. Omitting it would drop a filter or a bound, and hide the caller's bug. */
 function checkScalar(field: string, value: unknown): unknown {
   if (typeof value === 'string') return checkText(field, value);
   if (typeof value === 'boolean' || Number.isFinite(value)) return value;
@@ -97,6 +98,8 @@ export function encodeJson(entry: object): string {
     if (field === 'labels') return checkLabels(value);
     if (AMOUNT_FIELDS.has(field)) return encodeAmount(field, value);
     if (NAME_FIELDS.has(field)) return checkName(field, value);
+    if (value === undefined) return undefined;
+    if (BOUND_FIELDS.has(field)) return encodeAmount(field, value);
     if (typeof value === 'object' && (Array.isArray(value) || isRecord(value))) return value;
     return checkScalar(field, value ?? this[field]); // toJSON has turned an invalid Date into null
   });
@@ -110,13 +113,14 @@ export function encodeSegment(field: string, name: string): string {
   return encodeURIComponent(checkName(field, name));
 }
 
-export type Query = Record<string, string | number | boolean | Date | string[]>;
+export type Query = Record<string, string | number | boolean | Date | string[] | undefined>;
 
 /** Appends a query to a path. It always asks for numbers as strings, because JSON.parse would round them. */
 export function withQuery(path: string, query: Query = {}): string {
   const parameters = new URLSearchParams({ int64: 'string' });
   for (const [field, value] of Object.entries(query)) {
     if (NAME_FIELDS.has(field)) checkName(field, value);
+    if (value === undefined) continue;
     const values = field === 'label' ? [value].flat() : [value]; // only this parameter may be repeated
     for (const each of values) parameters.append(field, String(checkScalar(field, each)));
   }

@@ -38,26 +38,26 @@ export interface AddOptions extends SetOptions, Pick<wire.Op, 'lower' | 'upper' 
 
 export interface BatchOptions extends CallOptions {
   /** Applies all operations or none. */
-  atomic?: boolean;
+  atomic?: boolean | undefined;
 }
 
 export interface ReserveOptions extends WriteOptions {
   /** The time until the reservation expires. The default is 10 minutes. A retry needs the same value. */
-  ttlMs?: number;
+  ttlMs?: number | undefined;
 }
 
 export interface SettleOptions extends CallOptions {
   /** The quotas whose real amount differs from that of the call. */
-  quotas?: readonly wire.QuotaAmount[];
+  quotas?: readonly wire.QuotaAmount[] | undefined;
 }
 
 export interface ListOptions extends CallOptions {
-  prefix?: string;
+  prefix?: string | undefined;
 }
 
 export interface ListQuotasOptions extends ListOptions {
   /** Selects the quotas that have used at least this share of their limit, from 0 to 1. */
-  minShare?: number;
+  minShare?: number | undefined;
 }
 
 /** One operation of a batch. */
@@ -66,21 +66,21 @@ export interface Operation extends Omit<wire.Op, 'id' | 'tenant'>, Pick<WriteOpt
 /** Adds a value to a counter, or an item to a set, and to the history of the period in which it occurred. */
 export interface UsageEvent extends Omit<wire.Event, 'id' | 'time'>, Pick<WriteOptions, 'id'> {
   /** When the event occurred. The default is the time at which the server receives it. */
-  time?: Date | string;
+  time?: Date | string | undefined;
 }
 
 export interface UsageOptions extends CallOptions, Partial<Pick<wire.Usage, 'step' | 'kind'>> {
   /** The start of the range: a whole hour, or a date in the tenant's time zone such as `'2026-03-01'`. */
-  from?: Date | string;
+  from?: Date | string | undefined;
   /** The end of the range, which is exclusive. */
-  to?: Date | string;
+  to?: Date | string | undefined;
   subject?: string;
   /** Selects the series that have, for each label, one of the given values. */
   labels?: Record<string, string | readonly string[]>;
   /** What to keep apart: `subject`, label names, or `*` for all labels. */
-  by?: string | readonly string[];
+  by?: string | readonly string[] | undefined;
   /** Selects this many rows with the largest values. */
-  top?: number;
+  top?: number | undefined;
 }
 
 export type UsageReport = Omit<wire.Usage, 'cursor'>;

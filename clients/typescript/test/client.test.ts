@@ -128,11 +128,13 @@ test('a missing or odd value is an error that names its field', async (t) => {
     [['amount', 'startDate'], (fields) => quipu.checkQuota({ ...quota, ...fields })],
     [['tenant'], async (fields) => new Client(fields)],
   ];
-  const values = runInNewContext('[undefined, null, NaN, new Date(NaN), new Map(), Promise.resolve(), () => {}]');
+  const values = runInNewContext('[null, NaN, new Date(NaN), new Map(), Promise.resolve(), () => {}]');
+  const mustBeDefined = ['subject', 'labels', 'plan', 'amount', 'tenant'];
   for (const [fields, call] of calls) {
     for (const field of fields) {
       const want = { code: 'invalid', message: new RegExp(`^(label )?${field} `) };
       for (const value of values) await assert.rejects(call({ [field]: value }), want);
+      if (mustBeDefined.includes(field)) await assert.rejects(call({ [field]: undefined }), want);
     }
   }
   await assert.rejects(quipu.usage('n', { subject: '' }), /subject must be/);
@@ -140,6 +142,13 @@ test('a missing or odd value is an error that names its field', async (t) => {
   // @ts-expect-error: the server requires a limit
   await assert.rejects(quipu.checkQuota({ name: 'q', step: 'total' }), /limit must be/);
   assert.equal(spy.mock.callCount(), 0);
+});
+
+test('other undefined options select their defaults', async () => {
+  const quipu = connect();
+  await quipu.sendEvents([{ name: 'n', time: undefined }]);
+  assert.equal(await quipu.add('n', 1, { upper: undefined, ttlMs: undefined }), '2');
+  assert.equal((await quipu.usage('n', { from: undefined, by: undefined })).rows[0]?.value, '1');
 });
 
 test('dates and objects can come from another realm', async () => {
