@@ -112,7 +112,7 @@ def test_late_response_moves_nothing(clock: Clock, status: int, moves: int, want
 
 def test_first_attempt_of_a_write_gets_half_the_time(clock: Clock) -> None:
     assert Caller(new_client().add("c")).attempt.timeout == 7
-    assert Caller(new_client(timeout=2).add("c", timeout=4)).attempt.timeout == 1
+    assert Caller(new_client(timeout=2).add("c", timeout=6)).attempt.timeout == 3
     assert Caller(new_client().get("c", timeout=4)).attempt.timeout == 4
     assert Caller(new_client("a:1").add("c", timeout=4)).attempt.timeout == 4
     write = Caller(new_client().add("c", timeout=4))

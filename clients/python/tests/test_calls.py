@@ -128,6 +128,12 @@ def test_bad_arguments_change_nothing(client: Client) -> None:
     assert [*client.counters(), *client.sets()] == []
 
 
+def test_check_quota_with_amount(client: Client) -> None:
+    assert client.check_quota(Quota("q", "total", 5, amount=5)).used == 0
+    with pytest.raises(QuotaExceededError):
+        client.check_quota(Quota("q", "total", 5, amount=6))
+
+
 def test_odd_names(client: Client) -> None:
     for name in ["a/b", ".", "..", "%2F", ' a+b&c?d#"\\', "é😀"]:
         tenant = client.with_tenant(name)

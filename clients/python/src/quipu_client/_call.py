@@ -200,12 +200,13 @@ class Cluster:
             self._headers["Authorization"] = "Bearer " + token
         self.transport = transport
 
-    async def run(self, call: Call[T], deadline: float) -> list[T]:
-        """Returns the result of each entry, or raises an error if any failed."""
+    async def run(self, call: Call[T], timeout: float | None) -> list[T]:
+        """Returns the result of each entry, or raises an error if any failed. timeout replaces the client's."""
+        seconds = self._timeout if timeout is None else check_seconds("timeout", timeout)
         if not call.entries:
             return []
         try:
-            await self._retry(call, min(deadline, time.monotonic() + self._timeout))
+            await self._retry(call, time.monotonic() + seconds)
         except asyncio.CancelledError as cancellation:
             # Timeouts and task groups need this very exception, so only its cause can report the outcome.
             raise cancellation from call.error()

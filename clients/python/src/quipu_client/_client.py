@@ -4,9 +4,7 @@ from __future__ import annotations
 
 import copy
 import hashlib
-import math
 import ssl
-import time
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
 from dataclasses import replace
 from datetime import date, timedelta
@@ -36,7 +34,6 @@ from ._types import (
 )
 from ._values import (
     Amount,
-    check_seconds,
     check_string,
     check_strings,
     check_text,
@@ -179,7 +176,7 @@ class AsyncClient:
         bodies = [_wire.encode_event(event) for event in events]
         entries = [Entry(body["id"], body) for body in bodies]
         call: Call[EventResult] = Call("POST", self._target("events"), entries, _wire.decode_event, "events")
-        return await self._cluster.run(call, _deadline(timeout))
+        return await self._cluster.run(call, timeout)
 
     async def usage(
         self,
@@ -206,7 +203,6 @@ class AsyncClient:
             top: Selects that many rows with the largest values.
             kind: Needed only if the name has history of both kinds.
         """
-        deadline = _deadline(timeout)
         query = {
             "name": check_text("name", name),
             "from": encode_time("start", start),
@@ -219,9 +215,9 @@ class AsyncClient:
             "kind": None if kind is None else check_text("kind", kind),
             "limit": _USAGE_PAGE_ROWS if top is None else None,
         }
-        report, cursor = await self._get("usage", _wire.decode_usage_page, deadline, **query)
+        report, cursor = await self._get("usage", _wire.decode_usage_page, timeout, **query)
         while cursor:
-            page, cursor = await self._get("usage", _wire.decode_usage_page, deadline, **query, cursor=cursor)
+            page, cursor = await self._get("usage", _wire.decode_usage_page, timeout, **query, cursor=cursor)
             report.rows.extend(page.rows)
             report = replace(report, closed=report.closed and page.closed)
         return report
@@ -276,14 +272,18 @@ class AsyncClient:
         return await self._write_quotas(check_text("id", id), _wire.decode_reservation, timeout, settle=body)
 
     async def check_quota(self, quota: Quota, *, timeout: float | None = None) -> QuotaStatus:
-        """Returns the status of the current period. It changes nothing."""
+        """Returns the status of the current period. It changes nothing.
+
+        Raises QuotaExceededError if the quota has an amount, and no room for it.
+        """
         return await self._get(
             f"quotas/{encode_segment('name', quota.name)}",
             _wire.decode_quota,
-            _deadline(timeout),
+            timeout,
             step=check_text("step", quota.step),
             limit=encode_amount("limit", quota.limit),
             startDate=encode_time("start_date", quota.start_date),
+            amount=None if quota.amount is ... else encode_amount("amount", quota.amount),
         )
 
     def counters(self, prefix: str = "", *, timeout: float | None = None) -> AsyncIterator[Counter]:
@@ -318,7 +318,7 @@ class AsyncClient:
         entries = [Entry(body.get("id"), body) for body in bodies]
         target = "/v1/batch?int64=string" + ("&atomic=true" if atomic else "")
         call: Call[Result] = Call("POST", target, entries, _wire.decode_result, id=id)
-        return await self._cluster.run(call, _deadline(timeout))
+        return await self._cluster.run(call, timeout)
 
     async def _write_items(
         self, kind: Literal["addItem", "removeItem"], name: str, items: Iterable[str], id: str, timeout: float | None
@@ -338,12 +338,12 @@ class AsyncClient:
     ) -> T:
         entry = Entry(id, {"id": id, **action})
         call: Call[T] = Call("POST", self._target("quota-batch"), [entry], decode, "requests")
-        [result] = await self._cluster.run(call, _deadline(timeout))
+        [result] = await self._cluster.run(call, timeout)
         return result
 
-    async def _get(self, path: str, decode: Callable[[Any], T], deadline: float, /, **query: object) -> T:
+    async def _get(self, path: str, decode: Callable[[Any], T], timeout: float | None, /, **query: object) -> T:
         call: Call[T] = Call("GET", self._target(path, **query), [Entry()], decode)
-        [result] = await self._cluster.run(call, deadline)
+        [result] = await self._cluster.run(call, timeout)
         return result
 
     async def _list(
@@ -357,19 +357,13 @@ class AsyncClient:
 
         cursor = None
         while cursor != "":
-            elements, cursor = await self._get(path, decode_page, _deadline(timeout), **query, cursor=cursor)
+            elements, cursor = await self._get(path, decode_page, timeout, **query, cursor=cursor)
             for element in elements:
                 yield element
 
     def _target(self, path: str, /, **query: object) -> str:
         encoded = urlencode(without_none(**query, int64="string"), doseq=True)
         return f"/v1/tenants/{encode_segment('tenant', self._tenant)}/{path}?{encoded}"
-
-
-def _deadline(timeout: float | None) -> float:
-    if timeout is None:
-        return math.inf
-    return time.monotonic() + check_seconds("timeout", timeout)
 
 
 def _check_reads_follow_writes(ops: list[dict[str, Any]]) -> None:
