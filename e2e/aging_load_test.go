@@ -271,11 +271,11 @@ func (w *agingWorkload) check() {
 		sessions += min(ttl, days) * dailySessions / longestTTL
 	}
 	w.expect("sessions", count(w, c.Counters(ctx, "session/")), sessions)
-	w.expect("sets", count(w, c.Sets(ctx)), min(days, longestTTL))
-	w.expect("hashes", count(w, c.Hashes(ctx)), min(days, longestTTL))
+	w.expect("sets", count(w, c.Sets(ctx, "")), min(days, longestTTL))
+	w.expect("hashes", count(w, c.Hashes(ctx, "")), min(days, longestTTL))
 	oldest := max(days-longestTTL, 0)
-	w.expect("items", count(w, c.Items(ctx, fmt.Sprint("visitors/", oldest))), dailySessions)
-	w.expect("fields", count(w, c.Fields(ctx, fmt.Sprint("pages/", oldest))), dailySessions)
+	w.expect("items", count(w, c.Items(ctx, fmt.Sprint("visitors/", oldest), "")), dailySessions)
+	w.expect("fields", count(w, c.Fields(ctx, fmt.Sprint("pages/", oldest), "")), dailySessions)
 
 	w.expectUsage("usage", "calls", dailyEvents/2)
 	w.expectUsage("usage", "models", 10)

@@ -232,7 +232,7 @@ func (r *importRun) check(c importCase) {
 	}
 	for set, want := range c.Expect.Sets {
 		var got []string
-		for item, err := range r.client.Items(r.t.Context(), set) {
+		for item, err := range r.client.Items(r.t.Context(), set, "") {
 			r.must(err)
 			got = append(got, item)
 		}

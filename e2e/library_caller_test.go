@@ -119,6 +119,24 @@ func (c caller) apply(writes ...driverCall) {
 	calls.Wait()
 }
 
+// cancelAndRepeat cancels a write after a delay. If it fails, it is repeated as the error allows: with the
+// reported IDs if the outcome is unknown, and otherwise with new ones. It returns the first outcome.
+func (c caller) cancelAndRepeat(write driverCall, delayMs int64) string {
+	c.t.Helper()
+	canceled := write
+	canceled.CancelAfterMs = delayMs
+	reply := c.call(canceled)
+	switch {
+	case reply.Outcome == "unknown":
+		c.apply(write.withIDsOf(reply))
+	case strings.HasPrefix(reply.Outcome, "not applied"):
+		c.apply(write)
+	case reply.Outcome != "applied":
+		c.errorf(canceled, "got %+v", reply)
+	}
+	return reply.Outcome
+}
+
 // expectCount checks the total of the calls from newWrite with the same method and name.
 func (c caller) expectCount(method, name string, want any) {
 	c.t.Helper()

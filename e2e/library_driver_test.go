@@ -48,6 +48,9 @@ type driverCall struct {
 	ID     string       `json:"id"`    // if empty, the library generates one
 	TTLMs  int64        `json:"ttlMs"` // of a reservation; 0 for the default
 	Parts  []driverPart `json:"parts"`
+
+	// CancelAfterMs, unless it is 0, is when the caller gives up. Python's blocking client gets it as a timeout.
+	CancelAfterMs int64 `json:"cancelAfterMs"`
 }
 
 // driverPart is an add in a batch, an event, or a further quota of a consume with its own amount.
@@ -181,7 +184,13 @@ func (d *goDriver) call(request driverRequest) driverReply {
 	if err != nil {
 		return describeGoError(err)
 	}
-	values, err := callGoLibrary(d.t.Context(), c, request.Call)
+	ctx := d.t.Context()
+	if ms := request.Call.CancelAfterMs; ms > 0 {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, time.Duration(ms)*time.Millisecond)
+		defer cancel()
+	}
+	values, err := callGoLibrary(ctx, c, request.Call)
 	if err != nil {
 		return describeGoError(err)
 	}
@@ -270,6 +279,9 @@ func callGoLibrary(ctx context.Context, c *quipuclient.Client, call driverCall) 
 	case "events":
 		_, err := c.SendEvents(ctx, events...)
 		return nil, err
+	case "usageWithMissingModel":
+		_, err := c.Usage(ctx, quipuclient.UsageQuery{Name: call.Name, Labels: map[string][]string{"model": nil}})
+		return nil, err
 	case "usage":
 		report, err := c.Usage(ctx, quipuclient.UsageQuery{Name: call.Name, Step: "total"})
 		return mapSlice(report.Rows, func(row quipu.UsageRow) string { return row.Value.String() }), err
@@ -295,11 +307,11 @@ func callGoLibrary(ctx context.Context, c *quipuclient.Client, call driverCall) 
 	case "counters":
 		return mapListing(c.Counters(ctx, ""), func(counter quipu.Counter) string { return counter.Name })
 	case "sets":
-		return mapListing(c.Sets(ctx), func(set quipu.ItemSet) string { return set.Name })
+		return mapListing(c.Sets(ctx, ""), func(set quipu.ItemSet) string { return set.Name })
 	case "quotas":
 		return mapListing(c.Quotas(ctx, ""), func(q quipu.QuotaStatus) string { return q.Name })
 	case "items":
-		return mapListing(c.Items(ctx, call.Name), func(item string) string { return item })
+		return mapListing(c.Items(ctx, call.Name, ""), func(item string) string { return item })
 	case "reservations":
 		return mapListing(c.Reservations(ctx, ""), func(r quipu.OpenReservation) string { return r.ID })
 	}

@@ -18,24 +18,84 @@ import (
 	"github.com/quipudb/quipu/internal/testutil/poll"
 )
 
+// forbiddenProblem is a node's response to a token that has lost its permission.
+const forbiddenProblem = `{"type":"urn:quipu:problem:forbidden","title":"Forbidden","status":403,` +
+	`"detail":"revoked","outcome":"not_applied","retryable":false}`
+
 // requestFault is what a scriptedProxy does to one request.
-type requestFault string
+type requestFault func(p *scriptedProxy, w http.ResponseWriter, e *exchange)
 
-// These faults do not forward the request.
-const (
-	lostRequest  requestFault = "lost request"
-	lateRequest  requestFault = "late request" // seems lost, but scriptedProxy.finish delivers it
-	proxyRefusal requestFault = "refusal"      // status 403
-)
+func lostRequest(*scriptedProxy, http.ResponseWriter, *exchange) {
+	panic(http.ErrAbortHandler) // closes the connection
+}
 
-// These faults occur after the cluster has run the request.
-const (
-	lostResponse      requestFault = "lost response"
-	truncatedResponse requestFault = "truncated response"
-	gatewayTimeout    requestFault = "gateway timeout"
-	refusedRetry      requestFault = "refused retry" // a load balancer lost the response, and its retry got status 403
-	shortPage         requestFault = "short page"    // a page of a listing has only two elements
-)
+// lateRequest seems to lose the request, but scriptedProxy.finish delivers it.
+func lateRequest(p *scriptedProxy, w http.ResponseWriter, e *exchange) {
+	p.mu.Lock()
+	p.late = append(p.late, e)
+	p.mu.Unlock()
+	lostRequest(p, w, e)
+}
+
+// hungRequest waits until the client gives up.
+func hungRequest(p *scriptedProxy, w http.ResponseWriter, e *exchange) {
+	select {
+	case <-e.request.Context().Done():
+	case <-p.t.Context().Done():
+	}
+	lostRequest(p, w, e)
+}
+
+func nodeRefusal(_ *scriptedProxy, w http.ResponseWriter, _ *exchange) {
+	w.Header().Set("Content-Type", "application/problem+json")
+	w.WriteHeader(http.StatusForbidden)
+	io.WriteString(w, forbiddenProblem)
+}
+
+// The following faults occur after the cluster has run the request.
+
+func lostResponse(p *scriptedProxy, w http.ResponseWriter, e *exchange) {
+	p.deliver(e)
+	lostRequest(p, w, e)
+}
+
+func hungResponse(p *scriptedProxy, w http.ResponseWriter, e *exchange) {
+	p.deliver(e)
+	hungRequest(p, w, e)
+}
+
+func truncatedResponse(p *scriptedProxy, w http.ResponseWriter, e *exchange) {
+	p.deliver(e)
+	e.header.Set("Content-Length", fmt.Sprint(len(e.payload)))
+	e.payload = e.payload[:len(e.payload)/2]
+	e.respond(w)
+}
+
+// gatewayPage replaces the response with a gateway's own.
+func gatewayPage(status int, body string) requestFault {
+	return func(p *scriptedProxy, w http.ResponseWriter, e *exchange) {
+		p.deliver(e)
+		w.Header().Set("Location", "/login")
+		w.WriteHeader(status)
+		io.WriteString(w, body)
+	}
+}
+
+// refusedRetry acts like a load balancer that has lost the response, and whose retry was refused.
+func refusedRetry(p *scriptedProxy, w http.ResponseWriter, e *exchange) {
+	p.deliver(e)
+	w.Header().Set("Quipu-Retried", "true")
+	nodeRefusal(p, w, e)
+}
+
+// shortPage limits a page of a listing to two elements.
+func shortPage(p *scriptedProxy, w http.ResponseWriter, e *exchange) {
+	query := e.request.URL.Query()
+	query.Set("limit", "2")
+	e.request.URL.RawQuery = query.Encode()
+	p.deliver(e)
+	e.respond(w)
+}
 
 // scriptedProxy is an HTTP proxy that applies a list of faults to consecutive requests, and forwards all others.
 // Unlike a faultproxy.Proxy, it knows where a request ends, so a scenario decides exactly which attempts fail.
@@ -48,6 +108,10 @@ type scriptedProxy struct {
 	faults    []requestFault
 	late      []*exchange
 	forwarded []*exchange // without a fault
+
+	// These are keyed by the client's address.
+	connections map[string]bool
+	forgotten   map[string]requestFault
 }
 
 // exchange is a request, and the target's response.
@@ -61,7 +125,7 @@ type exchange struct {
 }
 
 func startScriptedProxy(t *testing.T, target string) *scriptedProxy {
-	p := &scriptedProxy{t: t, target: target}
+	p := &scriptedProxy{t: t, target: target, connections: map[string]bool{}, forgotten: map[string]requestFault{}}
 	p.transport.MaxIdleConnsPerHost = concurrentCalls
 	s := httptest.NewServer(p)
 	t.Cleanup(p.transport.CloseIdleConnections)
@@ -83,7 +147,7 @@ func (p *scriptedProxy) finish() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if len(p.faults) > 0 {
-		p.t.Errorf("no request arrived for the faults %q", p.faults)
+		p.t.Errorf("no request arrived for the last %d faults", len(p.faults))
 	}
 	for _, e := range p.late {
 		p.deliver(e)
@@ -103,56 +167,56 @@ func (p *scriptedProxy) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	if err != nil {
 		panic(http.ErrAbortHandler) // closes the connection
 	}
-	e := &exchange{request: r.Clone(p.t.Context()), body: body}
-	switch p.nextFault(e) {
-	case lostRequest, lateRequest:
-		panic(http.ErrAbortHandler)
-	case proxyRefusal:
-		w.WriteHeader(http.StatusForbidden)
-	case lostResponse:
-		p.deliver(e)
-		panic(http.ErrAbortHandler)
-	case truncatedResponse:
-		p.deliver(e)
-		e.header.Set("Content-Length", fmt.Sprint(len(e.payload)))
-		e.payload = e.payload[:len(e.payload)/2]
-		e.respond(w)
-	case gatewayTimeout:
-		p.deliver(e)
-		w.WriteHeader(http.StatusGatewayTimeout)
-	case refusedRetry:
-		p.deliver(e)
-		w.Header().Set("Quipu-Retried", "true")
-		w.WriteHeader(http.StatusForbidden)
-	case shortPage:
-		query := r.URL.Query()
-		query.Set("limit", "2")
-		e.request.URL.RawQuery = query.Encode()
-		p.deliver(e)
-		e.respond(w)
-	default:
-		err := p.forward(r.Context(), e)
-		p.mu.Lock()
-		p.forwarded = append(p.forwarded, e)
-		p.mu.Unlock()
-		if err != nil {
-			panic(http.ErrAbortHandler)
-		}
-		e.respond(w)
+	e := &exchange{request: r.Clone(r.Context()), body: body}
+	if fault := p.nextFault(r.RemoteAddr); fault != nil {
+		fault(p, w, e)
+		return
 	}
+	err = p.forward(r.Context(), e)
+	p.mu.Lock()
+	p.forwarded = append(p.forwarded, e)
+	p.mu.Unlock()
+	if err != nil {
+		panic(http.ErrAbortHandler)
+	}
+	e.respond(w)
 }
 
-// nextFault returns the fault for e, or "".
-func (p *scriptedProxy) nextFault(e *exchange) (fault requestFault) {
+// nextFault returns the fault for the next request on a connection, or nil.
+func (p *scriptedProxy) nextFault(remoteAddr string) (fault requestFault) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+	if p.forgotten[remoteAddr] != nil {
+		return p.forgotten[remoteAddr]
+	}
+	p.connections[remoteAddr] = true
 	if len(p.faults) > 0 {
 		fault, p.faults = p.faults[0], p.faults[1:]
 	}
-	if fault == lateRequest {
-		p.late = append(p.late, e)
-	}
 	return fault
+}
+
+// forgetConnections applies a fault to every later request on the connections that have been used.
+func (p *scriptedProxy) forgetConnections(fault requestFault) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for remoteAddr := range p.connections {
+		p.forgotten[remoteAddr] = fault
+	}
+}
+
+// unusedFaults returns the number of faults for which no request has arrived.
+func (p *scriptedProxy) unusedFaults() int {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return len(p.faults)
+}
+
+// wasReached reports whether any request has arrived.
+func (p *scriptedProxy) wasReached() bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return len(p.connections) > 0
 }
 
 // deliver forwards a request that must succeed. It retries temporary failures.

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"io"
 	"log"
+	"math/rand/v2"
 	"net/http"
 	"net/http/httptest"
 	"slices"
@@ -51,9 +52,15 @@ func TestLibraryScenarios(t *testing.T) {
 		s.retry(c, method, lostRequest, lateRequest)
 	})
 	s.runWrites(t, "lost responses", func(c caller, method string) {
-		s.retry(c, method, lostResponse, truncatedResponse, gatewayTimeout)
+		s.retry(c, method, lostResponse, truncatedResponse, gatewayPage(http.StatusGatewayTimeout, ""))
 	})
 	s.runWrites(t, "unknown outcome", s.unknownOutcome)
+	s.runWrites(t, "gateway pages", s.gatewayPages)
+	s.runWrites(t, "cancellations", s.cancellations)
+	s.run(t, "hung address", s.hungAddress)
+	s.run(t, "impatient caller", s.impatientCaller)
+	s.run(t, "forgotten connections", s.forgottenConnections)
+	s.run(t, "missing filter", s.missingFilter)
 	s.runWrites(t, "overload", s.overload)
 	s.runWrites(t, "supplied IDs", s.suppliedIDs)
 	s.runWrites(t, "token and TLS", s.tokenAndTLS)
@@ -120,14 +127,14 @@ func (s *libraryScenarios) retry(c caller, method string, faults ...requestFault
 func (s *libraryScenarios) unknownOutcome(direct caller, method string) {
 	c, proxy := direct.behindProxy()
 	refused := c.newWrite(method, "hits", "1")
-	proxy.inject(proxyRefusal)
+	proxy.inject(nodeRefusal)
 	c.expect(refused, "not applied: forbidden")
 
 	for i, faults := range [][]requestFault{
-		{lostResponse, proxyRefusal},
-		{truncatedResponse, proxyRefusal},
-		{gatewayTimeout, proxyRefusal},
-		{lateRequest, proxyRefusal},
+		{lostResponse, nodeRefusal},
+		{truncatedResponse, nodeRefusal},
+		{gatewayPage(http.StatusGatewayTimeout, ""), nodeRefusal},
+		{lateRequest, nodeRefusal},
 		{refusedRetry},
 	} {
 		write := c.newWrite(method, "hits", "1")
@@ -340,6 +347,13 @@ func (s *libraryScenarios) rejections(c caller) {
 	c.expectCount("add", "orders", 1)
 }
 
+// missingFilter checks that a label filter without a value does not select all events.
+func (s *libraryScenarios) missingFilter(c caller) {
+	c.apply(c.newWrite("events", "tokens", "1"))
+	failure := c.expect(driverCall{Method: "usageWithMissingModel", Name: "tokens"}, "not applied: invalid")
+	checkContains(c.t, failure.Message, "model")
+}
+
 // badCall checks that a malformed call does not affect concurrent calls, even in the same request.
 func (s *libraryScenarios) badCall(c caller) {
 	// A library may refuse one of these itself, but leaves the other to the server.
@@ -390,7 +404,7 @@ func (s *libraryScenarios) listings(c caller) {
 		proxy.finish()
 
 		// A failure must not look like the end of the listing.
-		proxy.inject(shortPage, proxyRefusal)
+		proxy.inject(shortPage, nodeRefusal)
 		c.expect(list, "not applied: forbidden")
 	})
 }
@@ -459,7 +473,7 @@ func (s *libraryScenarios) outage(t *testing.T, stop, resume func(*server)) {
 	load.checkCounts()
 }
 
-// libraryLoad keeps one write in flight for each caller and each of writeMethods.
+// libraryLoad keeps one write in flight for each caller and each of writeMethods. It cancels some of them.
 type libraryLoad struct {
 	t       *testing.T
 	writers []*libraryWriter
@@ -482,7 +496,12 @@ func startLibraryLoad(t *testing.T, callers []caller) *libraryLoad {
 			load.writers = append(load.writers, w)
 			load.running.Go(func() {
 				for ctx.Err() == nil && !t.Failed() {
-					w.apply(w.newWrite(method, method, "1"))
+					write := w.newWrite(method, method, "1")
+					if rand.IntN(4) == 0 {
+						w.cancelAndRepeat(write, 1+rand.Int64N(200))
+					} else {
+						w.apply(write)
+					}
 					w.acknowledged.Add(1)
 				}
 			})

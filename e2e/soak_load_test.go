@@ -453,7 +453,7 @@ func (c *soakClient) fillAndDropSets() error {
 
 		client := c.via(c.node+round, c.tenant)
 		var listed []string
-		for item, err := range client.Items(ctx, set) {
+		for item, err := range client.Items(ctx, set, "") {
 			if err != nil {
 				return fmt.Errorf("list the set: %w", err)
 			}

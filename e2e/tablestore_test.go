@@ -127,7 +127,7 @@ func TestTableStoreCommands(t *testing.T) {
 		checkContains(t, s.mustRun("node", "list"), "SHARDS", "n1", "alive", " 0-3 ")
 		s.waitForSamples(`quipu_shard_owned{shard="3"} 1`, `quipu_shard_commits_total{shard="."} [1-9].*`, `quipu_members{state="alive"} 1`)
 
-		checkFinalFlush(t, s, 8)
+		checkFinalFlush(t, s, 7)
 		if entries, err := os.ReadDir(s.dir); err != nil || len(entries) > 0 {
 			t.Errorf("the node's working and data directory has the entries %v, %v; want none", entries, err)
 		}

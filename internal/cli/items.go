@@ -71,7 +71,7 @@ func (c *itemsCountCmd) Run(ctx context.Context, cl *client.Client) error {
 type itemsListCmd struct{ itemSetFlags }
 
 func (c *itemsListCmd) Run(ctx context.Context, cl *client.Client) error {
-	return printAll(c.JSON, cl.Items(ctx, c.Set), func(item string) string { return item })
+	return printAll(c.JSON, cl.Items(ctx, c.Set, ""), func(item string) string { return item })
 }
 
 // reportCount prints the number that a client call returned, or returns the call's error.

@@ -20,27 +20,24 @@ func (c *Client) Counters(ctx context.Context, prefix string) iter.Seq2[quipu.Co
 	return paginate[quipu.Counter](ctx, c, c.listing(c.tenantPath("counters"), prefix), "counters")
 }
 
-// Sets iterates over the tenant's item sets in byte order, fetching pages as needed. It stops after
-// the first error.
-func (c *Client) Sets(ctx context.Context) iter.Seq2[quipu.ItemSet, error] {
-	return paginate[quipu.ItemSet](ctx, c, c.listing(c.tenantPath("sets"), ""), "sets")
+// Sets is like [Client.Counters] for item sets.
+func (c *Client) Sets(ctx context.Context, prefix string) iter.Seq2[quipu.ItemSet, error] {
+	return paginate[quipu.ItemSet](ctx, c, c.listing(c.tenantPath("sets"), prefix), "sets")
 }
 
-// Items iterates over a set's items in byte order, fetching pages as needed. It stops after the first
-// error.
-func (c *Client) Items(ctx context.Context, set string) iter.Seq2[string, error] {
-	return paginate[string](ctx, c, c.listing(c.tenantPath("sets", set, "items"), ""), "items")
+// Items is like [Client.Counters] for the items of a set.
+func (c *Client) Items(ctx context.Context, set, prefix string) iter.Seq2[string, error] {
+	return paginate[string](ctx, c, c.listing(c.tenantPath("sets", set, "items"), prefix), "items")
 }
 
-// Hashes iterates over the tenant's hashes in byte order, fetching pages as needed. It stops after the first error.
-func (c *Client) Hashes(ctx context.Context) iter.Seq2[quipu.Hash, error] {
-	return paginate[quipu.Hash](ctx, c, c.listing(c.tenantPath("hashes"), ""), "hashes")
+// Hashes is like [Client.Counters] for hashes.
+func (c *Client) Hashes(ctx context.Context, prefix string) iter.Seq2[quipu.Hash, error] {
+	return paginate[quipu.Hash](ctx, c, c.listing(c.tenantPath("hashes"), prefix), "hashes")
 }
 
-// Fields iterates over a hash's fields in byte order, fetching pages as needed. It stops after the first error. To read or
-// write one field, use [Client.Do].
-func (c *Client) Fields(ctx context.Context, hash string) iter.Seq2[quipu.Field, error] {
-	return paginate[quipu.Field](ctx, c, c.listing(c.tenantPath("hashes", hash, "fields"), ""), "fields")
+// Fields is like [Client.Counters] for the fields of a hash. To read or write one field, use [Client.Do].
+func (c *Client) Fields(ctx context.Context, hash, prefix string) iter.Seq2[quipu.Field, error] {
+	return paginate[quipu.Field](ctx, c, c.listing(c.tenantPath("hashes", hash, "fields"), prefix), "fields")
 }
 
 // Tenants iterates over all tenants, including reserved tenants, in byte order, fetching pages as

@@ -20,37 +20,42 @@ async function collect(listing, select) {
   return values;
 }
 
-async function run(client, { method, name, amount, item, limit, id, ttlMs, parts }) {
+async function run(client, { method, name, amount, item, limit, id, ttlMs, parts, cancelAfterMs }) {
+  const signal = cancelAfterMs ? AbortSignal.timeout(cancelAfterMs) : undefined;
   const quota = { name, step: 'total', limit };
   switch (method) {
     case 'add':
-      return [await client.add(name, amount, { id })];
+      return [await client.add(name, amount, { id, signal })];
     case 'get':
       return [await client.get(name)];
     case 'addItem':
-      return [await client.addItems(name, [item], { id })];
+      return [await client.addItems(name, [item], { id, signal })];
     case 'count':
       return [await client.count(name)];
     case 'batch':
     case 'atomic': {
       const operations = parts.map(({ name, amount, id }) => ({ op: 'add', name, delta: amount, id }));
-      return (await client.batch(operations, { atomic: method === 'atomic' })).map((result) => result.value);
+      return (await client.batch(operations, { atomic: method === 'atomic', signal })).map((result) => result.value);
     }
-    case 'events':
-      await client.sendEvents(parts.map(({ name, amount, subject, id }) => ({ name, value: amount, subject, id })));
+    case 'events': {
+      const events = parts.map(({ amount, ...event }) => ({ ...event, value: amount }));
+      await client.sendEvents(events, { signal });
       return [];
+    }
+    case 'usageWithMissingModel':
+      return (await client.usage(name, { labels: { model: undefined } })).rows;
     case 'usage':
       return (await client.usage(name, { step: 'total' })).rows.map((row) => row.value);
     case 'subjects':
       return (await client.usage(name, { step: 'total', by: ['subject'] })).rows.map((row) => row.subject);
     case 'consume': {
       const others = (parts ?? []).map(({ name, amount }) => ({ ...quota, name, amount }));
-      return (await client.consume([quota, ...others], amount, { id })).quotas.map((status) => status.used);
+      return (await client.consume([quota, ...others], amount, { id, signal })).quotas.map((status) => status.used);
     }
     case 'reserve':
-      return [(await client.reserve([quota], amount, { id, ttlMs: ttlMs || undefined })).id];
+      return [(await client.reserve([quota], amount, { id, signal, ttlMs: ttlMs || undefined })).id];
     case 'settle':
-      return [(await client.settle(id, amount)).settled];
+      return [(await client.settle(id, amount, { signal })).settled];
     case 'used':
     case 'reserved':
       return [(await client.checkQuota(quota))[method]];

@@ -28,20 +28,30 @@ def connect(servers, token, timeout_ms):
     return (quipu.AsyncClient if IS_ASYNC else quipu.Client)(servers.split(","), **options)
 
 
-async def invoke(method, *args, **kwargs):
-    """Calls a method of either client. It returns a listing as a list."""
+async def invoke_until(cancel_after, method, *args, **kwargs):
+    """Calls a method of either client, and gives up after some seconds unless they are 0. A listing becomes a list."""
     if IS_ASYNC:
         result = method(*args, **kwargs)
-        return [element async for element in result] if isinstance(result, AsyncIterator) else await result
+        if isinstance(result, AsyncIterator):
+            return [element async for element in result]
+        if cancel_after:
+            asyncio.get_running_loop().call_later(cancel_after, asyncio.current_task().cancel)
+        return await result
 
     def block():
-        result = method(*args, **kwargs)
+        result = method(*args, **kwargs, timeout=cancel_after or None)
         return list(result) if isinstance(result, Iterator) else result
 
     return await asyncio.get_running_loop().run_in_executor(threads, block)
 
 
+def new_event(part):
+    subject = {"subject": part.subject} if part.subject else {}
+    return quipu.Event(part.name, Decimal(part.amount), id=part.id or None, **subject)
+
+
 async def run(client, call):
+    invoke = functools.partial(invoke_until, call.cancelAfterMs / 1000)
     id = call.id or None
     amount = Decimal(call.amount or 0)
     quota = quipu.Quota(call.name, "total", call.limit)
@@ -58,11 +68,10 @@ async def run(client, call):
             ops = [quipu.Op.add(p.name, Decimal(p.amount), id=p.id or None) for p in call.parts]
             return [result.value for result in await invoke(client.batch, ops, atomic=call.method == "atomic")]
         case "events":
-            events = [
-                quipu.Event(p.name, Decimal(p.amount), subject=p.subject or None, id=p.id or None) for p in call.parts
-            ]
-            await invoke(client.send_events, events)
+            await invoke(client.send_events, map(new_event, call.parts))
             return []
+        case "usageWithMissingModel":
+            return (await invoke(client.usage, call.name, labels={"model": None})).rows
         case "usage":
             return [row.value for row in (await invoke(client.usage, call.name, step="total")).rows]
         case "subjects":
@@ -109,9 +118,10 @@ async def answer(request):
         client = connect(config.servers, config.token, config.timeoutMs).with_tenant(request.tenant)
         values = await run(client, request.call)
         reply = {"outcome": "applied", "values": [f"{v:f}" if isinstance(v, Decimal) else str(v) for v in values]}
-    except Exception as error:
+    except (Exception, asyncio.CancelledError) as raised:
+        error = raised.__cause__ if isinstance(raised, asyncio.CancelledError) else raised
         reply = describe(error)
-        reply["message"] = f"{error!r} from {error.__cause__!r}"
+        reply["message"] = f"{raised!r} from {raised.__cause__!r}"
         reply["parts"] = [describe(part.error) for part in getattr(error, "parts", ())]
     print(json.dumps({"number": request.number, **reply}), flush=True)
 

@@ -127,7 +127,7 @@ func TestItems(t *testing.T) {
 	if n, err := c.AddItems(t.Context(), "set", want); n != len(want) || err != nil {
 		t.Fatalf("AddItems: got %d, %v; want %d", n, err, len(want))
 	}
-	for item, err := range c.Items(t.Context(), "set") {
+	for item, err := range c.Items(t.Context(), "set", "") {
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -136,7 +136,7 @@ func TestItems(t *testing.T) {
 	if !slices.Equal(got, want) {
 		t.Errorf("got %d items, want the %d added items in order", len(got), len(want))
 	}
-	for item, err := range c.Items(t.Context(), "absent") {
+	for item, err := range c.Items(t.Context(), "absent", "") {
 		t.Errorf("absent set: got %q, %v; want no items", item, err)
 	}
 }
@@ -323,7 +323,7 @@ func TestTenants(t *testing.T) {
 		t.Errorf("got %d tenants, want %d", n, limit.ListPage+1)
 	}
 	n = 0
-	for set, err := range c.Sets(t.Context()) {
+	for set, err := range c.Sets(t.Context(), "") {
 		if want := fmt.Sprintf("s%04d", n); err != nil || set.Name != want || set.Count != 1 || (set.TTLMs > 0) != (n == 1) {
 			t.Fatalf("got set %+v, %v; want %q", set, err, want)
 		}

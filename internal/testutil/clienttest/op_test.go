@@ -174,14 +174,14 @@ func TestOddNames(t *testing.T) {
 			c, err := s.direct.WithTenant(name)
 			must(t, err)
 			check(c.AddItems(ctx, name, []string{name}))
-			expectOne(len(collect(t, c.Items(ctx, name))))
+			expectOne(len(collect(t, c.Items(ctx, name, ""))))
 			if has, err := c.HasItem(ctx, name, name); !has || err != nil {
 				t.Errorf("HasItem: got %v, %v", has, err)
 			}
 			check(c.RemoveItems(ctx, name, []string{name}))
 			check(c.Do(ctx, client.Op{Kind: client.KindSetField, Name: name, Member: name}))
-			expectOne(len(collect(t, c.Hashes(ctx))))
-			expectOne(len(collect(t, c.Fields(ctx, name))))
+			expectOne(len(collect(t, c.Hashes(ctx, ""))))
+			expectOne(len(collect(t, c.Fields(ctx, name, ""))))
 			check(c.Delete(ctx, name))
 
 			check(c.SetTimeZone(ctx, "UTC"))

@@ -91,7 +91,7 @@ func loadSource(ctx context.Context, c *client.Client, id string) (*source, erro
 	if s.offset < 0 {
 		return nil, fmt.Errorf("%w: counter %s is negative (%d)", ErrSourceMismatch, s.name("offset"), s.offset)
 	}
-	for item, err := range c.Items(ctx, s.name("marks")) {
+	for item, err := range c.Items(ctx, s.name("marks"), "") {
 		if err != nil {
 			return nil, fmt.Errorf("read import position: %w", err)
 		}

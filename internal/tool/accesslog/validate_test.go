@@ -14,7 +14,7 @@ func checkUnchanged(t *testing.T, cfg Config) {
 	for c, err := range cfg.Client.Counters(t.Context(), "") {
 		t.Errorf("got counter %+v, %v; want none", c, err)
 	}
-	for s, err := range cfg.Client.Sets(t.Context()) {
+	for s, err := range cfg.Client.Sets(t.Context(), "") {
 		t.Errorf("got item set %+v, %v; want none", s, err)
 	}
 }

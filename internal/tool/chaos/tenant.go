@@ -124,7 +124,7 @@ func (t *tenant) check(ctx context.Context, node *client.Client) (totals tenantT
 	}
 
 	inSet := make(map[string]bool)
-	for item, err := range c.Items(ctx, setName) {
+	for item, err := range c.Items(ctx, setName, "") {
 		if err != nil {
 			return totals, nil, err
 		}
