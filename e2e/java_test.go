@@ -51,8 +51,7 @@ func TestJavaExample(t *testing.T) {
 		r.Header.Set("Quipu-Cluster", "another")
 		node.ServeHTTP(w, r)
 	}
-	reject := respond(http.StatusUnauthorized,
-		`{"type":"urn:quipu:problem:unauthenticated","detail":"expired","outcome":"not_applied","retryable":false}`)
+	reject := respond(http.StatusForbidden, forbiddenProblem)
 	rejectRetried := func(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("Quipu-Retried", "true")
 		reject(w, r)
@@ -70,9 +69,13 @@ func TestJavaExample(t *testing.T) {
 			name: "lost requests and responses", args: "a/../b 1.000000000000000001",
 			faults: faults{
 				disconnect, applyThen(disconnect), notReady,
-				applyThen(respond(http.StatusBadGateway, "<html>")), respond(http.StatusOK, "[{}]"),
+				applyThen(respond(http.StatusBadGateway, "<html>")), respond(http.StatusBadGateway, forbiddenProblem),
 			},
 			wantOutput: `(?m)^1\.000000000000000001$`, wantValue: "1.000000000000000001",
+		},
+		{
+			name: "foreign response", args: "foreign 1", faults: faults{applyThen(respond(http.StatusOK, "[{}]"))},
+			wantOutput: `UnknownOutcomeException: .* status 200`, wantValue: "1",
 		},
 		{
 			name: "rejection after a lost response", args: "lost 1", faults: faults{applyThen(disconnect), reject},

@@ -183,7 +183,11 @@ public final class QuipuClient {
         try {
             JsonElement body = JsonParser.parseString(response.body());
             if (response.statusCode() != 200) {
-                throw decodeProblem(body.getAsJsonObject(), response);
+                JsonObject problem = body.getAsJsonObject();
+                if (problem.get("status").getAsInt() != response.statusCode()) {
+                    throw foreign(response.statusCode());
+                }
+                throw decodeProblem(problem, response);
             }
             JsonObject result = body.getAsJsonArray().get(0).getAsJsonObject();
             if (!result.get("outcome").getAsString().equals("applied")) {
@@ -191,8 +195,14 @@ public final class QuipuClient {
             }
             return result.get("value").getAsBigDecimal();
         } catch (RuntimeException e) { // malformed JSON, or a field that is missing or has another type
-            throw AttemptException.unknown("unrecognized response with status " + response.statusCode());
+            throw foreign(response.statusCode());
         }
+    }
+
+    /** A gateway may send its own response, with any status, after it has lost Quipu's. */
+    private static AttemptException foreign(int status) {
+        boolean retryable = status == 408 || status == 429 || status >= 500;
+        return new AttemptException("unrecognized response with status " + status, /* maybeApplied= */ true, retryable);
     }
 
     private static AttemptException decodeProblem(JsonObject problem, HttpResponse<String> response) {
