@@ -3,17 +3,12 @@
 package e2e
 
 import (
-	"net/http"
-	"net/http/httptest"
-	"net/http/httputil"
-	"net/url"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"regexp"
 	"strconv"
 	"strings"
-	"sync/atomic"
 	"testing"
 
 	"github.com/quipudb/quipu/internal/network/freeport"
@@ -68,6 +63,21 @@ func TestReadmeSnippets(t *testing.T) {
 // repository. Each command must print the documented output, except for text that matches one of the variable regular
 // expressions. A command continues on the next line after a backslash.
 func testGuide(t *testing.T, file, store string, variable ...string) {
+	session := startGuideSession(t, store, variable...)
+	for _, step := range readTour(t, file) {
+		session.check(step)
+	}
+}
+
+// guideSession is a user's terminal after make up.
+type guideSession struct {
+	t        *testing.T
+	httpAddr string
+	shell    func(command string) (output string, err error)
+	ignored  *regexp.Regexp
+}
+
+func startGuideSession(t *testing.T, store string, variable ...string) *guideSession {
 	const portsPerProtocol = 4 // the load balancer and three nodes
 	firstPort, err := freeport.Block(3 * portsPerProtocol)
 	if err != nil {
@@ -104,11 +114,13 @@ func testGuide(t *testing.T, file, store string, variable ...string) {
 	}
 	// Revisions depend on how many background writes came first, and make up announces the database that it starts.
 	ignored := regexp.MustCompile(strings.Join(append(variable, `"revision":"?\d+|\nstarting .*`), "|"))
-	for _, step := range readTour(t, file) {
-		got, err := shell(step.command) // Some steps demonstrate an error, so only the output is checked.
-		if ignored.ReplaceAllString(got, "") != ignored.ReplaceAllString(step.output, "") {
-			t.Errorf("$ %s\ngot (error: %v):\n%s\nwant:\n%s", step.command, err, got, step.output)
-		}
+	return &guideSession{t: t, httpAddr: "127.0.0.1:" + httpPort, shell: shell, ignored: ignored}
+}
+
+func (s *guideSession) check(step tourStep) {
+	got, err := s.shell(step.command) // Some steps demonstrate an error, so only the output is checked.
+	if s.ignored.ReplaceAllString(got, "") != s.ignored.ReplaceAllString(step.output, "") {
+		s.t.Errorf("$ %s\ngot (error: %v):\n%s\nwant:\n%s", step.command, err, got, step.output)
 	}
 }
 
@@ -128,72 +140,6 @@ func readTour(t *testing.T, file string) []tourStep {
 		t.Fatalf("%s has no console commands", file)
 	}
 	return steps
-}
-
-func TestLLMGuide(t *testing.T) {
-	t.Setenv("PYTHONPATH", pythonLibraryPath(t))
-	testGuide(t, "docs/guides/llm.md", "raft", `\d{4}-\d\d-\d\d`)
-}
-
-// TestLLMExampleRetries loses the first response to each request of the guide's example.
-func TestLLMExampleRetries(t *testing.T) {
-	s := newServer(t)
-	s.start()
-	node := httputil.NewSingleHostReverseProxy(&url.URL{Scheme: "http", Host: s.httpAddr})
-	var requests atomic.Int32
-	proxy := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if requests.Add(1)%2 == 1 {
-			node.ServeHTTP(httptest.NewRecorder(), r)
-			panic(http.ErrAbortHandler)
-		}
-		node.ServeHTTP(w, r)
-	}))
-	defer proxy.Close()
-	cmd := exec.Command("python3", repo.Path(t, "examples/llm/meter.py"), "chat", "1", "ann", "a b c")
-	cmd.Env = append(os.Environ(), "QUIPU_SERVER="+proxy.URL, "PYTHONPATH="+pythonLibraryPath(t))
-	if output, err := cmd.CombinedOutput(); err != nil || string(output) != "c b a\n" {
-		t.Fatalf("got %q, %v", output, err)
-	}
-	for want, args := range map[string][]string{
-		`"used":6,"reserved":0`: {"quota", "check", "tokens/ann", "--step", "month", "--limit", "1000"},
-		`"value":3}]`:           {"usage", "output_tokens", "--subject", "ann"},
-	} {
-		if got := s.mustRun(append(args, "--tenant", "llm", "--json")...); !strings.Contains(got, want) {
-			t.Errorf("%v: got %s, want %s", args, got, want)
-		}
-	}
-}
-
-// TestLLMExampleBillsEveryCall repeats an API request while its first attempt is in the model, as an impatient client does.
-func TestLLMExampleBillsEveryCall(t *testing.T) {
-	const script = `
-import meter
-calls = 0
-
-def call_model(prompt):
-    global calls
-    calls += 1
-    if calls < 5:
-        try:
-            meter.chat("request-1", "ann", prompt)
-        except meter.QuipuError as error:
-            print(error.code)
-    return "answer", 50
-
-meter.call_model = call_model
-meter.MONTHLY_LIMIT = meter.DAILY_LIMIT = 110  # room for two calls
-meter.chat("request-1", "ann", "a b c")
-print(calls, next(meter.quipu.counters("output_tokens")).value)
-`
-	s := newServer(t)
-	s.start()
-	cmd := exec.Command("python3", "-B", "-c", script)
-	cmd.Dir = repo.Path(t, "examples/llm")
-	cmd.Env = append(os.Environ(), "QUIPU_SERVER="+s.httpAddr, "PYTHONPATH="+pythonLibraryPath(t))
-	const want = "quota-exceeded\n2 100\n"
-	if output, err := cmd.CombinedOutput(); err != nil || string(output) != want {
-		t.Fatalf("got %q, %v; want %q", output, err, want)
-	}
 }
 
 func TestUsageGuide(t *testing.T) {
