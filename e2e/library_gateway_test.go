@@ -31,14 +31,19 @@ func (s *libraryScenarios) gatewayPages(direct caller, method string) {
 		http.StatusNotFound:              "<html>",
 		http.StatusRequestEntityTooLarge: "[]",
 	}
-	for status, body := range pages {
+	expectUnknown := func(status int, fault requestFault) {
 		write := c.newWrite(method, "pages", "1")
-		proxy.inject(gatewayPage(status, body))
+		proxy.inject(fault)
 		failure := c.expect(write, "unknown")
 		checkContains(c.t, failure.Message, fmt.Sprint("status ", status))
 		s.withNextLibrary(direct).apply(write.withIDsOf(failure))
 	}
-	c.expectCount(method, "pages", len(pages))
+	for status, body := range pages {
+		expectUnknown(status, gatewayPage(status, body))
+	}
+	expectUnknown(http.StatusNotFound, fetchedPage("/50x.html"))
+	expectUnknown(http.StatusMethodNotAllowed, fetchedPage("/v1/batch"))
+	c.expectCount(method, "pages", len(pages)+2)
 }
 
 // cancellations checks that a canceled write reports a safe outcome, and does not affect concurrent writes.

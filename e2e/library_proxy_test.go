@@ -81,6 +81,20 @@ func gatewayPage(status int, body string) requestFault {
 	}
 }
 
+// fetchedPage acts like NGINX with "error_page 502 = path", which asks the cluster for that page.
+func fetchedPage(path string) requestFault {
+	return func(p *scriptedProxy, w http.ResponseWriter, e *exchange) {
+		p.deliver(e)
+		page := &exchange{request: httptest.NewRequest(http.MethodGet, path, nil)}
+		page.request.Header = e.request.Header
+		if err := p.forward(p.t.Context(), page); err != nil {
+			p.t.Error(err)
+			return
+		}
+		page.respond(w)
+	}
+}
+
 // refusedRetry acts like a load balancer that has lost the response, and whose retry was refused.
 func refusedRetry(p *scriptedProxy, w http.ResponseWriter, e *exchange) {
 	p.deliver(e)

@@ -15,7 +15,6 @@ import (
 	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/metering/quota"
 	"github.com/quipudb/quipu/internal/metering/usage"
-	"github.com/quipudb/quipu/internal/wire"
 )
 
 // route describes one endpoint. The same routes configure the mux and generate /openapi.json, so the
@@ -141,7 +140,12 @@ func (s *Server) newHandler(table []route) http.Handler {
 		uncounted[pattern] = r.monitoring
 	}
 	unmatched := s.gatekeeper.withAccessCheck(auth.AnyToken, "unknown", func(w http.ResponseWriter, r *http.Request) error {
-		return unmatchedError(w, r, mux)
+		p := unmatchedProblem(w, r, mux)
+		if mayBeErrorPage(r) {
+			p.Type = "about:blank" // clients then treat it as the gateway's own response
+			p.Outcome = quipu.Unknown.String()
+		}
+		return p
 	})
 	mux.HandleFunc("/", func(w http.ResponseWriter, r *http.Request) {
 		if !serveSlashName(w, r, mux) {
@@ -189,8 +193,14 @@ func requireCleanPath(next http.Handler) http.Handler {
 	})
 }
 
-// unmatchedError returns a 405 if the path has routes for other methods, and a 404 otherwise.
-func unmatchedError(w http.ResponseWriter, r *http.Request, mux *http.ServeMux) error {
+// mayBeErrorPage reports whether r is a GET with the headers of a write. After NGINX has lost the
+// response to a write, it can fetch its error page that way, and pass our "not applied" to the writer.
+func mayBeErrorPage(r *http.Request) bool {
+	return r.Method == http.MethodGet && (r.Header.Get("Content-Type") != "" || r.Header.Get("Idempotency-Key") != "")
+}
+
+// unmatchedProblem returns a 405 if the path has routes for other methods, and a 404 otherwise.
+func unmatchedProblem(w http.ResponseWriter, r *http.Request, mux *http.ServeMux) *problem {
 	var allowed []string
 	for _, method := range []string{"GET", "POST", "PUT", "DELETE"} {
 		probe := *r
@@ -205,7 +215,7 @@ func unmatchedError(w http.ResponseWriter, r *http.Request, mux *http.ServeMux) 
 			detail += ": Quipu accepts only metrics; set OTEL_TRACES_EXPORTER=none and OTEL_LOGS_EXPORTER=none, " +
 				"or point only OTEL_EXPORTER_OTLP_METRICS_ENDPOINT at Quipu"
 		}
-		return notFound(wire.Stale{}, "%s", detail)
+		return statusProblem(http.StatusNotFound, quipu.ProblemNotFound, detail)
 	}
 	w.Header().Set("Allow", strings.Join(allowed, ", "))
 	detail := r.URL.EscapedPath() + " supports " + strings.Join(allowed, ", ") + ", not " + r.Method
