@@ -46,6 +46,7 @@ AMBIGUOUS = {
     "error page from Quipu": replace_response(502, problem(404, "not-found")),
     "truncated header": send_raw(b"HTTP/1.1 200 OK\r\nDate: Sat"),
     "truncated body": send_raw(b"HTTP/1.1 404 Not Found\r\nContent-Length: 9\r\n\r\n{"),
+    "interim response": send_raw(b"HTTP/1.1 103 Early Hints\r\n\r\n"),
     "retried by proxy": refuse(429, problem(429, "busy"), {"Quipu-Retried": "1"}),
 }
 

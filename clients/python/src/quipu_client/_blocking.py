@@ -69,7 +69,7 @@ class Client:
         token: The secret of a token, if the cluster requires one.
         tls: Enables TLS with these settings. An https URL needs none if a public authority signed its certificate.
         timeout: Seconds for a call with all its retries, or for one page of a listing or report.
-            Each method also takes a timeout, which can shorten this one.
+            Each method also takes a timeout, which replaces this one.
         attempt_timeout: Seconds after which an attempt is given up and retried.
     """
 

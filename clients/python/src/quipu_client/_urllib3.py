@@ -102,6 +102,8 @@ class _Connection:
         response = self._http.getresponse()
         if stream.at_eof:  # http.client takes that for the end of the headers
             raise ConnectionError("the response's headers are incomplete")
+        if response.status < 200:  # http.client skips only 100, so the next call would read this call's response
+            raise ConnectionError(f"got the interim status {response.status}")
         for chunk in response.stream(decode_content=False):
             attempt.receive(chunk)
         attempt.response = Response(response.status, response.headers)
