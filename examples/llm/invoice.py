@@ -7,7 +7,8 @@ from datetime import date, timedelta
 
 from quipu_client import Client, QuipuError
 
-quipu = Client(os.getenv("QUIPU_SERVER", "127.0.0.1:8080"), tenant="llm", token=os.getenv("QUIPU_TOKEN"))
+tenant = os.getenv("QUIPU_TENANT", "llm")
+quipu = Client(os.getenv("QUIPU_SERVER", "127.0.0.1:8080"), tenant=tenant, token=os.getenv("QUIPU_TOKEN"))
 
 
 def invoice(month: str) -> None:
@@ -17,7 +18,7 @@ def invoice(month: str) -> None:
     for name in ["input_tokens", "output_tokens"]:
         report = quipu.usage(name, start=start, end=end, step="total", by=["subject", "model"])
         if not report.closed:
-            sys.exit(f"the month is still open: when it has ended, run quipu close --tenant llm {end}")
+            sys.exit(f"the month is still open: when it has ended, run quipu close --tenant {tenant} {end}")
         lines += ([row.subject, name, row.labels.get("model"), f"{row.value:f}"] for row in report.rows)
     csv.writer(sys.stdout, lineterminator="\n").writerows(lines)
 
@@ -29,3 +30,5 @@ if __name__ == "__main__":
         invoice(sys.argv[1])
     except QuipuError as error:
         sys.exit(f"{error.code}: {error}")
+    except ValueError:
+        sys.exit(__doc__)

@@ -32,10 +32,11 @@ MONTHLY_LIMIT, DAILY_LIMIT = 1000, 70
 RESERVATION_TTL = timedelta(minutes=5)  # longer than the longest answer
 MAX_RETRY_AFTER = timedelta(minutes=1)  # some HTTP clients sleep for as long as that header says
 ADMISSION_TIMEOUT = 10  # seconds that a customer waits for the reservation; enough for a failover
-RECORDING_TIMEOUT = 600  # seconds of outage after which billing and settling give up
+RECORDING_TIMEOUT = 600  # seconds of outage after which reserving, billing and settling give up
 
 log = logging.getLogger("llm")
-quipu = AsyncClient(os.getenv("QUIPU_SERVER", "127.0.0.1:8080"), tenant="llm", token=os.getenv("QUIPU_TOKEN"))
+tenant = os.getenv("QUIPU_TENANT", "llm")
+quipu = AsyncClient(os.getenv("QUIPU_SERVER", "127.0.0.1:8080"), tenant=tenant, token=os.getenv("QUIPU_TOKEN"))
 detached: set[asyncio.Task[Any]] = set()  # the event loop keeps only weak references
 
 
@@ -91,7 +92,9 @@ def detach(work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
 async def reserve(call: ModelCall) -> Reservation:
     name = f"tokens/{call.customer}"
     quotas = [Quota(name, "month", MONTHLY_LIMIT), Quota(name, "day", DAILY_LIMIT)]
-    return await quipu.reserve(quotas, len(call.prompt) + MAX_OUTPUT_TOKENS, ttl=RESERVATION_TTL, id=call.id)
+    tokens = len(call.prompt) + MAX_OUTPUT_TOKENS
+    # Keep trying after the customer has left. Otherwise a delayed attempt could arrive after the settlement.
+    return await quipu.reserve(quotas, tokens, ttl=RESERVATION_TTL, id=call.id, timeout=RECORDING_TIMEOUT)
 
 
 async def wait_for_admission(reservation: Awaitable[Reservation]) -> None:
@@ -100,7 +103,8 @@ async def wait_for_admission(reservation: Awaitable[Reservation]) -> None:
     except QuotaExceededError as denial:
         wait = min(denial.quota.reset_in or MAX_RETRY_AFTER, MAX_RETRY_AFTER)
         headers = {"Retry-After": str(math.ceil(wait.total_seconds()))}
-        raise HTTPException(429, f"only {denial.quota.remaining:f} tokens remain", headers) from None
+        detail = f"this may need more than the {denial.quota.remaining:f} tokens left"
+        raise HTTPException(429, detail, headers) from None
     except (QuipuError, asyncio.TimeoutError) as error:
         log.warning("cannot check the quotas: %r", error)
         raise HTTPException(503, "try again later") from None  # to fail open, delete this line
