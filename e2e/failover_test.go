@@ -100,7 +100,7 @@ func TestMinorityPartition(t *testing.T) {
 			defer client.close()
 			for _, op := range []store.Op{addOp("hits", 1), getOp("hits")} {
 				id := ""
-				if op.Kind == store.KindAdd {
+				if op.Kind == store.OpAdd {
 					id = ids.Next().String()
 					pendingWrites[id] = op
 				}

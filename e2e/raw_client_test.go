@@ -89,16 +89,16 @@ func (c *rawClient) call(op store.Op, id string) (store.Result, error) {
 	return res, nil
 }
 
-// httpRequest encodes op. Any kind other than KindGet, KindCount and KindAddItem is sent as an add.
+// httpRequest encodes op. Any kind other than OpGet, OpCount and OpAddItem is sent as an add.
 func httpRequest(op store.Op, id string) string {
 	const tenant = "/v1/tenants/default/"
 	head, body := "", ""
 	switch op.Kind {
-	case store.KindGet:
+	case store.OpGet:
 		head = "GET " + tenant + "counters/" + op.Name
-	case store.KindCount:
+	case store.OpCount:
 		head = "GET " + tenant + "sets/" + op.Name + "/count"
-	case store.KindAddItem:
+	case store.OpAddItem:
 		head = "PUT " + tenant + "sets/" + op.Name + "/items/" + op.Member
 	default:
 		head, body = "POST "+tenant+"counters/"+op.Name+"/add", fmt.Sprintf(`{"delta":%d}`, op.Value.Floor())
@@ -150,17 +150,17 @@ func (c *rawClient) readHTTPResponse() (store.Result, error) {
 // addScript acts like INCRBY. It reads and then writes the counter, so it loses adds unless it is atomic.
 const addScript = `local n = (redis.call('GET', KEYS[1]) or 0) + ARGV[1]; redis.call('SET', KEYS[1], n); return n`
 
-// respRequest encodes op as an inline command. Any kind other than KindGet and KindCount is sent as
-// an add. Tests must send KindAddItem over HTTP, because SADD does not return the size of the set.
+// respRequest encodes op as an inline command. Any kind other than OpGet and OpCount is sent as
+// an add. Tests must send OpAddItem over HTTP, because SADD does not return the size of the set.
 func (c *rawClient) respRequest(op store.Op, id string) string {
 	add := "INCRBY"
 	if c.scripted {
 		add = fmt.Sprintf("EVAL %q 1", addScript)
 	}
 	switch {
-	case op.Kind == store.KindGet:
+	case op.Kind == store.OpGet:
 		return "GET " + op.Name + "\r\n"
-	case op.Kind == store.KindCount:
+	case op.Kind == store.OpCount:
 		return "SCARD " + op.Name + "\r\n"
 	case id != "":
 		return fmt.Sprintf("QUIPU.ONCE %s %s %s %d\r\n", id, add, op.Name, op.Value.Floor())
@@ -199,13 +199,13 @@ func (c *rawClient) readRESPReply() (store.Result, error) {
 }
 
 func addOp(name string, delta int64) store.Op {
-	return store.Op{Kind: store.KindAdd, Tenant: quipu.DefaultTenant, Name: name, Value: quipu.Int(delta)}
+	return store.Op{Kind: store.OpAdd, Tenant: quipu.DefaultTenant, Name: name, Value: quipu.Int(delta)}
 }
 
 func getOp(name string) store.Op {
-	return store.Op{Kind: store.KindGet, Tenant: quipu.DefaultTenant, Name: name}
+	return store.Op{Kind: store.OpGet, Tenant: quipu.DefaultTenant, Name: name}
 }
 
 func countOp(set string) store.Op {
-	return store.Op{Kind: store.KindCount, Tenant: quipu.DefaultTenant, Name: set}
+	return store.Op{Kind: store.OpCount, Tenant: quipu.DefaultTenant, Name: set}
 }

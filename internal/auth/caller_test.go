@@ -26,7 +26,7 @@ func TestDeniedByDefault(t *testing.T) {
 	}
 	withoutAuth := auth.NewGuard(auth.Config{}).NewCaller("")
 	for _, c := range []*auth.Caller{login(t, authtest.New(t), "admin-all"), &withoutAuth} {
-		for _, rule := range []auth.Rule{0, 200, auth.RuleFor(0), auth.RuleFor(store.KindSweep), auth.RuleFor(store.KindEffects)} {
+		for _, rule := range []auth.Rule{0, 200, auth.RuleFor(0), auth.RuleFor(store.OpSweep), auth.RuleFor(store.OpEffects)} {
 			if code := c.Check(rule, "t"); code != quipu.CodeForbidden {
 				t.Errorf("rule %d: got %v, want forbidden", rule, code)
 			}

@@ -37,9 +37,9 @@ func RuleFor(kind store.Kind) Rule {
 		return TenantRead
 	case kind.Accepts(store.ArgName):
 		return TenantWrite
-	case kind == store.KindDropTenant:
+	case kind == store.OpDropTenant:
 		return TenantAdmin
-	case kind == store.KindDropAll:
+	case kind == store.OpDropAll:
 		return ClusterAdmin
 	}
 	return 0

@@ -340,7 +340,7 @@ func (sm *machine) viewOf(t *tenant, index uint32) nameView {
 	e := sm.cache.names.entry(index)
 	e.flags |= entryReferenced
 	v := nameView{tenant: t, index: index, entry: e}
-	if e.kind != store.KindNone && !sm.meta.isExpired(sm.cache.names.expireAt(e)) {
+	if e.kind != store.TypeNone && !sm.meta.isExpired(sm.cache.names.expireAt(e)) {
 		v.nameState, v.exists = sm.cache.names.state(e), true
 	}
 	return v
@@ -378,7 +378,7 @@ func (sm *machine) prepareWrite(op *store.Op, hash uint64, v nameView) nameView 
 	if v.entry == nil {
 		v = sm.lookup(op.Tenant, op.Name, hash)
 	}
-	if v.entry.kind != store.KindNone && !v.exists {
+	if v.entry.kind != store.TypeNone && !v.exists {
 		sm.removeName(t, v.index)
 	}
 	v.tenant = t
@@ -406,7 +406,7 @@ func (sm *machine) unlinkName(t *tenant, index uint32) {
 }
 
 // createName turns the cache entry of an absent name into an empty name of the given kind.
-func (sm *machine) createName(t *tenant, index uint32, kind store.NameKind) *cacheEntry {
+func (sm *machine) createName(t *tenant, index uint32, kind store.NameType) *cacheEntry {
 	e := sm.cache.markDirty(index)
 	s := nameState{kind: kind}
 	if kind.HasMembers() {
@@ -434,7 +434,7 @@ func (sm *machine) currentResult(v *nameView) store.Result {
 	res := store.Result{Now: sm.meta.time, Revision: sm.meta.opNumber}
 	if v.exists {
 		res.Existed = true
-		res.Kind = v.kind
+		res.Type = v.kind
 		res.Value, res.Old = v.decimal(), v.decimal()
 		res.Revision = v.revision
 		res.ExpireAt = v.expireAt
@@ -444,7 +444,7 @@ func (sm *machine) currentResult(v *nameView) store.Result {
 
 // reportRemoval updates res after the operation has removed its name.
 func (sm *machine) reportRemoval(res *store.Result) {
-	res.Value, res.Kind, res.ExpireAt = quipu.Decimal{}, store.KindNone, 0
+	res.Value, res.Type, res.ExpireAt = quipu.Decimal{}, store.TypeNone, 0
 	res.Changed, res.Revision = true, sm.meta.opNumber
 }
 
@@ -464,7 +464,7 @@ func (sm *machine) check(op *store.Op, v *nameView, opts *store.Options, fractio
 	switch {
 	case opts.If.Kind != store.IfAlways && !sm.meetsPrecondition(v, op, opts.If):
 		return quipu.CodePrecondition
-	case v.exists && !(sm.acceptsKind(op, v) && v.hasKind(opts.RequireKind)):
+	case v.exists && !(sm.acceptsKind(op, v) && v.hasKind(opts.RequireType)):
 		return quipu.CodeWrongKind
 	case !v.exists && op.Kind.CreatesName() && sm.exceedsMaxNames(op, v):
 		return quipu.CodeTooManyNames
@@ -474,8 +474,8 @@ func (sm *machine) check(op *store.Op, v *nameView, opts *store.Options, fractio
 	return quipu.CodeOK
 }
 
-// hasKind reports whether the name has the given kind. KindNone matches any kind.
-func (v *nameView) hasKind(kind store.NameKind) bool { return kind == store.KindNone || v.kind == kind }
+// hasKind reports whether the name has the given kind. TypeNone matches any kind.
+func (v *nameView) hasKind(kind store.NameType) bool { return kind == store.TypeNone || v.kind == kind }
 
 // meetsPrecondition evaluates p for v, which is the state of op's name.
 func (sm *machine) meetsPrecondition(v *nameView, op *store.Op, p store.Precondition) bool {
@@ -485,7 +485,7 @@ func (sm *machine) meetsPrecondition(v *nameView, op *store.Op, p store.Precondi
 	case store.IfExists:
 		return v.exists
 	case store.IfItemAbsent:
-		if op.Kind == store.KindRename {
+		if op.Kind == store.OpRename {
 			return !v.exists || !sm.lookupTarget(op).exists
 		}
 		return !readsItem(op, v.kind) || sm.item(v, op.Member) == nil
@@ -499,28 +499,28 @@ func (sm *machine) meetsPrecondition(v *nameView, op *store.Op, p store.Precondi
 // acceptsKind reports whether op can work on its name v, which exists.
 func (sm *machine) acceptsKind(op *store.Op, v *nameView) bool {
 	switch {
-	case op.Kind == store.KindRename:
+	case op.Kind == store.OpRename:
 		return !isPacked(v.kind) && !isPacked(sm.lookupTarget(op).kind)
-	case op.Kind == store.KindSet && op.Options != nil && op.Options.Replace:
+	case op.Kind == store.OpSet && op.Options != nil && op.Options.Replace:
 		return !isPacked(v.kind)
-	case op.Kind == store.KindExpire:
-		return v.kind != store.KindPacked
-	case op.Kind == store.KindGetField, op.Kind == store.KindRemoveField:
+	case op.Kind == store.OpExpire:
+		return v.kind != store.TypePacked
+	case op.Kind == store.OpGetField, op.Kind == store.OpRemoveField:
 		return hasFields(v.kind)
 	}
-	return v.hasKind(op.Kind.NameKind())
+	return v.hasKind(op.Kind.NameType())
 }
 
-func isPacked(kind store.NameKind) bool { return kind == store.KindSums || kind == store.KindPacked }
+func isPacked(kind store.NameType) bool { return kind == store.TypeSums || kind == store.TypePacked }
 
-func hasFields(kind store.NameKind) bool { return kind == store.KindHash || kind == store.KindSums }
+func hasFields(kind store.NameType) bool { return kind == store.TypeHash || kind == store.TypeSums }
 
 // readsItem reports whether op reads its item or field if its name has the given kind.
-func readsItem(op *store.Op, kind store.NameKind) bool {
+func readsItem(op *store.Op, kind store.NameType) bool {
 	if hasFields(kind) {
 		return op.Kind.Accepts(store.ArgField)
 	}
-	return kind == store.KindItems && op.Kind.Accepts(store.ArgItem)
+	return kind == store.TypeSet && op.Kind.Accepts(store.ArgItem)
 }
 
 var noOptions store.Options
@@ -532,11 +532,11 @@ func (sm *machine) applyOp(op *store.Op, hash uint64) store.Result {
 		opts = &noOptions
 	}
 	switch op.Kind {
-	case store.KindDropTenant:
+	case store.OpDropTenant:
 		return sm.dropTenant(op.Tenant)
-	case store.KindDropAll:
+	case store.OpDropAll:
 		return sm.dropAll()
-	case store.KindQuota:
+	case store.OpQuota:
 		return sm.applyQuota(op)
 	}
 	view := sm.lookup(op.Tenant, op.Name, hash)
@@ -548,55 +548,55 @@ func (sm *machine) applyOp(op *store.Op, hash uint64) store.Result {
 		return res
 	}
 	switch op.Kind {
-	case store.KindGet, store.KindStat, store.KindCount:
+	case store.OpGet, store.OpStat, store.OpCount:
 		// res already holds the result.
-	case store.KindGetPacked:
+	case store.OpGetPacked:
 		res.Reply = view.packed
-	case store.KindHasItem:
+	case store.OpHasItem:
 		res.MemberExisted = view.exists && sm.item(&view, op.Member) != nil
-	case store.KindAdd:
+	case store.OpAdd:
 		value, code := addWithinBounds(view.decimal(), op, opts)
 		if code != quipu.CodeOK {
 			res.Code = code
 			return res
 		}
 		sm.writeCounter(op, hash, view, opts, &res, value)
-	case store.KindSet:
-		if view.exists && view.kind != store.KindCounter {
+	case store.OpSet:
+		if view.exists && view.kind != store.TypeCounter {
 			sm.removeName(view.tenant, view.index)
 			view.exists, view.nameState = false, nameState{}
 			res.Old = quipu.Int(0)
 		}
 		sm.writeCounter(op, hash, view, opts, &res, op.Value)
-	case store.KindReset:
+	case store.OpReset:
 		if view.exists {
 			sm.writeCounter(op, hash, view, opts, &res, quipu.Decimal{})
 		} else {
 			sm.prepareWrite(op, hash, view) // only removes an expired value and creates the tenant
 		}
-	case store.KindDelete:
+	case store.OpDelete:
 		view = sm.prepareWrite(op, hash, view)
 		if view.exists {
 			sm.removeName(view.tenant, view.index)
 			sm.reportRemoval(&res)
 		}
-	case store.KindRename:
+	case store.OpRename:
 		sm.rename(op, sm.prepareWrite(op, hash, view), &res)
-	case store.KindAddItem:
+	case store.OpAddItem:
 		sm.addItem(op, sm.prepareWrite(op, hash, view), &res)
-	case store.KindRemoveItem:
+	case store.OpRemoveItem:
 		sm.removeItem(op, sm.prepareWrite(op, hash, view), &res)
-	case store.KindInsertFields, store.KindAddCells:
+	case store.OpInsertFields, store.OpAddCells:
 		sm.writeFieldList(op, hash, view, &res)
-	case store.KindRequireAbsent:
+	case store.OpRequireAbsent:
 		res.Code = sm.requireAbsent(op, &view)
-	case store.KindExpire:
+	case store.OpExpire:
 		view = sm.prepareWrite(op, hash, view)
 		if view.exists {
 			sm.applyExpire(view, opts, &res)
 		}
-	case store.KindSweep:
-		if view.entry != nil && view.entry.kind != store.KindNone && !view.exists { // stored but expired
+	case store.OpSweep:
+		if view.entry != nil && view.entry.kind != store.TypeNone && !view.exists { // stored but expired
 			sm.removeName(view.tenant, view.index)
 			res.Changed = true
 		}
@@ -613,7 +613,7 @@ func (sm *machine) writeCounter(op *store.Op, hash uint64, v nameView, o *store.
 	if v.exists {
 		e = sm.cache.markDirty(v.index)
 	} else {
-		e = sm.createName(v.tenant, v.index, store.KindCounter)
+		e = sm.createName(v.tenant, v.index, store.TypeCounter)
 	}
 	sm.cache.names.setValue(e, value)
 	e.revision = sm.meta.opNumber
@@ -622,12 +622,12 @@ func (sm *machine) writeCounter(op *store.Op, hash uint64, v nameView, o *store.
 			sm.cache.setExpiry(v.index, expireAt)
 		}
 	}
-	res.Changed, res.Kind, res.Value = true, store.KindCounter, value
+	res.Changed, res.Type, res.Value = true, store.TypeCounter, value
 	res.Revision = sm.meta.opNumber
 	res.ExpireAt = sm.cache.names.expireAt(e)
 	if sm.meta.isExpired(res.ExpireAt) {
 		sm.removeName(v.tenant, v.index)
-		res.Kind, res.ExpireAt = store.KindNone, 0
+		res.Type, res.ExpireAt = store.TypeNone, 0
 	}
 }
 
@@ -642,7 +642,7 @@ func (sm *machine) applyExpire(v nameView, o *store.Options, res *store.Result) 
 	res.Changed, res.Revision, res.ExpireAt = true, sm.meta.opNumber, expireAt
 	if sm.meta.isExpired(expireAt) {
 		sm.removeName(v.tenant, v.index)
-		res.Kind, res.ExpireAt = store.KindNone, 0
+		res.Type, res.ExpireAt = store.TypeNone, 0
 	}
 }
 
@@ -732,7 +732,7 @@ func (sm *machine) tryFastAdd(r *store.Record, out *store.RecordResult) bool {
 		return false
 	}
 	e := sm.cache.names.entry(sm.hint)
-	if e.kind != store.KindCounter || e.extra != 0 || addsBeforeOverflow(e.value, r.Op.Value.Floor(), r.Times) != r.Times {
+	if e.kind != store.TypeCounter || e.extra != 0 || addsBeforeOverflow(e.value, r.Op.Value.Floor(), r.Times) != r.Times {
 		return false
 	}
 	first := sm.meta.opNumber + 1
@@ -743,7 +743,7 @@ func (sm *machine) tryFastAdd(r *store.Record, out *store.RecordResult) bool {
 	e.value += r.Op.Value.Floor() * int64(r.Times)
 	e.revision = sm.meta.opNumber
 	out.Result = store.Result{
-		Existed: true, Changed: true, Kind: store.KindCounter, Value: quipu.Int(e.value), Old: quipu.Int(old), Revision: first, Now: sm.meta.time,
+		Existed: true, Changed: true, Type: store.TypeCounter, Value: quipu.Int(e.value), Old: quipu.Int(old), Revision: first, Now: sm.meta.time,
 	}
 	return true
 }
@@ -756,7 +756,7 @@ func (sm *machine) applyCoalesced(r *store.Record, out *store.RecordResult) {
 	v := sm.lookup(r.Op.Tenant, r.Op.Name, r.Hash)
 	out.Result = sm.currentResult(&v)
 	defer func() { sm.meta.opNumber = first + uint64(r.Ops) - 1 }()
-	if v.exists && v.kind != store.KindCounter {
+	if v.exists && v.kind != store.TypeCounter {
 		out.Code = quipu.CodeWrongKind
 		return
 	}
@@ -799,11 +799,11 @@ func (sm *machine) applyCoalesced(r *store.Record, out *store.RecordResult) {
 	if v.exists {
 		e = sm.cache.markDirty(v.index)
 	} else {
-		e = sm.createName(v.tenant, v.index, store.KindCounter)
+		e = sm.createName(v.tenant, v.index, store.TypeCounter)
 	}
 	e.value, e.revision = value, first+uint64(appliedEnd)-1
 	out.Value = quipu.NewDecimal(value, out.Value.Fraction())
-	out.Changed, out.Kind, out.ExpireAt = true, store.KindCounter, sm.cache.names.expireAt(e)
+	out.Changed, out.Type, out.ExpireAt = true, store.TypeCounter, sm.cache.names.expireAt(e)
 }
 
 // addsBeforeOverflow returns how often delta can be added to value without overflow, up to times. Once
@@ -884,7 +884,7 @@ func (sm *machine) addItem(op *store.Op, v nameView, res *store.Result) {
 	var e *cacheEntry
 	switch {
 	case !v.exists:
-		e = sm.createName(v.tenant, v.index, store.KindItems)
+		e = sm.createName(v.tenant, v.index, store.TypeSet)
 	case !knownAbsent && sm.item(&v, op.Member) != nil:
 		res.MemberExisted = true
 		return
@@ -894,7 +894,7 @@ func (sm *machine) addItem(op *store.Op, v nameView, res *store.Result) {
 	sm.cache.setItem(sm.cache.setOf(e), op.Member, itemValue)
 	e.value++
 	e.revision = sm.meta.opNumber
-	res.Changed, res.Kind, res.Value, res.Revision = true, store.KindItems, quipu.Int(e.value), e.revision
+	res.Changed, res.Type, res.Value, res.Revision = true, store.TypeSet, quipu.Int(e.value), e.revision
 }
 
 // removeItem removes an item or a field.
@@ -910,7 +910,7 @@ func (sm *machine) removeItem(op *store.Op, v nameView, res *store.Result) {
 	res.MemberExisted, res.Changed, res.Value, res.Revision = true, true, quipu.Int(e.value), e.revision
 	if e.value == 0 {
 		sm.removeName(v.tenant, v.index)
-		res.Kind, res.ExpireAt = store.KindNone, 0
+		res.Type, res.ExpireAt = store.TypeNone, 0
 	}
 }
 

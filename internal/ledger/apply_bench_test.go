@@ -20,7 +20,7 @@ func BenchmarkFollowerApply(b *testing.B) {
 			// Create every name before measuring.
 			for i := 0; i < numNames; i += addsPerBatch {
 				for j := range ops {
-					ops[j] = op(store.KindAdd, fmt.Sprintf("key:%012d", (i+j)%numNames), 1)
+					ops[j] = op(store.OpAdd, fmt.Sprintf("key:%012d", (i+j)%numNames), 1)
 				}
 				tl.exec(ops[:]...)
 			}
@@ -57,7 +57,7 @@ func BenchmarkRestart(b *testing.B) {
 	var ops [addsPerBatch]store.Op
 	for i := 0; i < numNames; i += addsPerBatch {
 		for j := range ops {
-			ops[j] = op(store.KindAdd, fmt.Sprintf("key:%012d", i+j), 1)
+			ops[j] = op(store.OpAdd, fmt.Sprintf("key:%012d", i+j), 1)
 		}
 		tl.exec(ops[:]...)
 	}

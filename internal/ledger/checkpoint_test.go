@@ -18,7 +18,7 @@ func BenchmarkCheckpoint(b *testing.B) {
 	var ops [batch]store.Op
 	change := func(n int, name func(i int) int) {
 		for i := range n {
-			ops[i%batch] = op(store.KindAdd, fmt.Sprintf("k:%012d", name(i)), 1)
+			ops[i%batch] = op(store.OpAdd, fmt.Sprintf("k:%012d", name(i)), 1)
 			if i%batch == batch-1 {
 				tl.exec(ops[:]...)
 			}

@@ -9,7 +9,7 @@ import (
 	"github.com/quipudb/quipu/internal/store"
 )
 
-// This file encodes and applies KindEffects records, which Evaluate puts in place of calls. The record has the tenant, name,
+// This file encodes and applies OpEffects records, which Evaluate puts in place of calls. The record has the tenant, name,
 // fingerprint and request ID of its call. Its payload is empty if the call was not evaluated, because its batch, group or request ID
 // decides the result. Otherwise the format of the payload is:
 //
@@ -19,7 +19,7 @@ import (
 // present only if the code is CodeOK.
 
 // isCall reports whether op is a call, before or after its evaluation.
-func isCall(op *store.Op) bool { return op.Kind == store.KindCall || op.Kind == store.KindEffects }
+func isCall(op *store.Op) bool { return op.Kind == store.OpCall || op.Kind == store.OpEffects }
 
 // effects is the outcome of a call.
 type effects struct {
@@ -34,7 +34,7 @@ func (fx *effects) append(dst []byte) []byte {
 
 // effectsOf returns the effects in op, which alias its payload. A call that was not evaluated has CodeBusy.
 func effectsOf(op *store.Op) (fx effects, err error) {
-	if op.Kind != store.KindEffects || store.Payload(op) == "" {
+	if op.Kind != store.OpEffects || store.Payload(op) == "" {
 		return effects{code: quipu.CodeBusy}, nil
 	}
 	d := decoder{data: unsafeBytes(store.Payload(op))}
@@ -90,7 +90,7 @@ func (w *decodedWrite) expand(op *store.Op, do func(*store.Op)) {
 	}
 }
 
-// canStoreEffects reports whether a KindEffects operation is well formed.
+// canStoreEffects reports whether a OpEffects operation is well formed.
 func canStoreEffects(op *store.Op) bool {
 	fx, err := effectsOf(op)
 	if err != nil || fx.code.Outcome() == quipu.Unknown || fx.code != quipu.CodeOK && len(fx.writes) > 0 {
@@ -116,12 +116,12 @@ func (sm *machine) applyCall(r *store.Record, out *store.RecordResult) {
 	op := &r.Op
 	out.Result = store.Result{Now: sm.meta.time, Revision: sm.meta.opNumber}
 	fx, _ := effectsOf(op) // DecodeEntry has validated them
-	if op.Kind == store.KindEffects && store.Payload(op) != "" && fx.code != quipu.CodeOK && fx.code != quipu.CodeAborted {
+	if op.Kind == store.OpEffects && store.Payload(op) != "" && fx.code != quipu.CodeOK && fx.code != quipu.CodeAborted {
 		out.Code = fx.code // even for a retry, whose reply may not have fit
 		return
 	}
 	stored, code := sm.checkID(op, r.Hash)
-	evaluate := sm.cache.fork != nil && op.Kind == store.KindCall
+	evaluate := sm.cache.fork != nil && op.Kind == store.OpCall
 	switch {
 	case code != quipu.CodeOK:
 		out.Result = sm.reject(op, r.Hash, code)
@@ -173,7 +173,7 @@ func (sm *machine) applyWrite() store.Result {
 // hasCallData is like hasOp for the names that a call declares, or for the writes in its effects.
 func (c *cache) hasCallData(op *store.Op, t *tenant, missing *missingKeys) bool {
 	all := true
-	if op.Kind == store.KindEffects {
+	if op.Kind == store.OpEffects {
 		c.write.expand(op, func(write *store.Op) { all = c.hasOp(write, store.Hash(t.name, write.Name), missing) && all })
 		return all
 	}

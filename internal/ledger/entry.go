@@ -508,7 +508,7 @@ func (d *decoder) record(op *store.Op, fields byte) (times uint32, runs []store.
 
 // canStoreRecord reports whether a record of ops operations is valid and fits the storage format.
 func canStoreRecord(op *store.Op, ops uint64) bool {
-	needsName := op.Kind.Accepts(store.ArgName) || op.Kind == store.KindSweep
+	needsName := op.Kind.Accepts(store.ArgName) || op.Kind == store.OpSweep
 	if !op.Kind.Valid() && !store.IsInternal(op.Kind) || op.Name == "" && needsName {
 		return false
 	}
@@ -518,20 +518,20 @@ func canStoreRecord(op *store.Op, ops uint64) bool {
 	if max(len(op.Tenant), len(op.Name), len(op.Member)) > maxTextBytes {
 		return false
 	}
-	if op.Kind == store.KindEffects && !canStoreEffects(op) {
+	if op.Kind == store.OpEffects && !canStoreEffects(op) {
 		return false
 	}
 	if op.Kind.Accepts(store.ArgFieldList) && !store.HasValidFieldList(op) {
 		return false
 	}
-	if room := op.Value.Floor(); op.Kind == store.KindQuota && (room < 0 || room > store.MaxQuotaRoom) {
+	if room := op.Value.Floor(); op.Kind == store.OpQuota && (room < 0 || room > store.MaxQuotaRoom) {
 		return false
 	}
 	o := op.Options
 	if o == nil {
-		return op.Kind != store.KindRename
+		return op.Kind != store.OpRename
 	}
-	if op.Kind == store.KindRename && o.NewName == "" || len(o.NewName) > maxTextBytes {
+	if op.Kind == store.OpRename && o.NewName == "" || len(o.NewName) > maxTextBytes {
 		return false
 	}
 	id := op.ID()
@@ -612,11 +612,11 @@ func (d *decoder) options(o *store.Options) {
 	o.Replace = fields&store.OptionReplace != 0
 	switch {
 	case fields&store.OptionRequireCounter != 0:
-		o.RequireKind = store.KindCounter
+		o.RequireType = store.TypeCounter
 	case fields&store.OptionRequireItems != 0:
-		o.RequireKind = store.KindItems
+		o.RequireType = store.TypeSet
 	case fields&store.OptionRequireHash != 0:
-		o.RequireKind = store.KindHash
+		o.RequireType = store.TypeHash
 	}
 }
 

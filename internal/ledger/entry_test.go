@@ -19,7 +19,7 @@ import (
 )
 
 // largestOp has every option, with the longest encoding of each.
-var largestOp = withFraction(op(store.KindAdd, longestName, math.MinInt64, store.Options{
+var largestOp = withFraction(op(store.OpAdd, longestName, math.MinInt64, store.Options{
 	ID:    store.RequestID{Key: strings.Repeat("k", maxIDKeyBytes), Ordinal: math.MaxUint32},
 	Lower: &smallest, Upper: &largest, NewName: strings.Repeat("n", quipu.MaxNameBytes),
 	Expiry: store.Expiry{Mode: store.ExpirySet, Ms: math.MaxInt64}, If: store.Precondition{Kind: store.IfAbsent, Revision: math.MaxUint64},
@@ -80,21 +80,21 @@ func seedEntries(f *testing.F) {
 		a, _ := h.randomBatch()
 		f.Add(AppendEntry(nil, &Entry{Type: EntryBatch, Timestamp: 5, Sequence: 7, Batch: a}))
 	}
-	f.Add(AppendEntry(nil, &Entry{Type: EntryBatch, Batch: batchOf(largestOp, op(store.KindAdd, largestOp.Name, 1))}))
+	f.Add(AppendEntry(nil, &Entry{Type: EntryBatch, Batch: batchOf(largestOp, op(store.OpAdd, largestOp.Name, 1))}))
 	var list store.FieldList
 	list.Add([]byte("f"), store.Cell{Index: math.MaxUint16, Value: largest})
 	list.Add([]byte("g"), store.Cell{Value: smallest})
-	for _, kind := range []store.Kind{store.KindInsertFields, store.KindRequireAbsent, store.KindAddCells} {
+	for _, kind := range []store.Kind{store.OpInsertFields, store.OpRequireAbsent, store.OpAddCells} {
 		o := list.Op(kind, quipu.DefaultTenant, "x")
 		f.Add(AppendEntry(nil, &Entry{Type: EntryBatch, Batch: batchOf(o, o)}))
 	}
-	calls := batchOf(callOp("input", "x"), effectsOp(quipu.CodeOK, op(store.KindAdd, "x", 1), itemOp(store.KindAddItem, "s", "i")))
+	calls := batchOf(callOp("input", "x"), effectsOp(quipu.CodeOK, op(store.OpAdd, "x", 1), itemOp(store.OpAddItem, "s", "i")))
 	f.Add(AppendEntry(nil, &Entry{Type: EntryBatch, Batch: calls, Evaluated: Position{4, 1, 7}}))
 	f.Add(AppendEntry(nil, &Entry{Type: EntryBegin, Node: "n", Member: Member{ID: 3, Peer: "a:1"}, KnownIncarnations: [][16]byte{{1}, {2}}}))
 	change := MembershipChange{Add: []Member{{ID: 4, Name: "m"}}, Remove: []Removal{{ID: 3, Permanent: true}}}
 	f.Add(AppendEntry(nil, &Entry{Type: EntryMembers, Change: change}))
 	f.Add(AppendEntry(nil, &Entry{Type: EntryVersion, Version: MaxVersion + 1}))
-	f.Add(AppendEntry(nil, &Entry{Type: EntryBatch, Batch: batchOf(op(store.KindAdd, "", 1))}))
+	f.Add(AppendEntry(nil, &Entry{Type: EntryBatch, Batch: batchOf(op(store.OpAdd, "", 1))}))
 	f.Add(AppendEntry(nil, &Entry{Type: EntryRewind, Timestamp: 9, Rewind: 5}))
 	f.Add(AppendEntry(nil, &Entry{Type: EntrySettings, Settings: Settings{1, 2}}))
 	h.ledger.Close()
@@ -129,7 +129,7 @@ func FuzzApplyEntry(f *testing.F) {
 			return
 		}
 		tl := newTestLedger(t, pebblekv.Options{})
-		tl.exec(op(store.KindGet, "x", 0))
+		tl.exec(op(store.OpGet, "x", 0))
 		e.Index, e.Term = 4, 1 // after newTestLedger's two log entries and the batch above
 		e.Incarnation, e.Sequence, e.Evaluated = testIncarnation, 2, Position{}
 		if _, err := tl.Apply(&e); errors.Is(err, errVersion) {
@@ -143,7 +143,7 @@ func FuzzApplyEntry(f *testing.F) {
 			got := append([]store.RecordResult(nil), e.Batch.Results...)
 			reference := model.New(model.Settings{RetentionMs: testRetentionMs, MaxClockSkewMs: 5_000})
 			reference.Begin(testStartTime, "n", e.Incarnation)
-			reference.Apply(testStartTime, e.Incarnation, 1, batchOf(op(store.KindGet, "x", 0)))
+			reference.Apply(testStartTime, e.Incarnation, 1, batchOf(op(store.OpGet, "x", 0)))
 			reference.Apply(e.Timestamp, e.Incarnation, 2, e.Batch)
 			for i := range got {
 				if !reflect.DeepEqual(got[i], e.Batch.Results[i]) {
@@ -166,25 +166,25 @@ func TestDecodeRejectsInvalidEntries(t *testing.T) {
 		b.AddRecord(&op, 0, times, runs)
 		return &Entry{Type: EntryBatch, Batch: b}
 	}
-	add := op(store.KindAdd, "x", 1)
+	add := op(store.OpAdd, "x", 1)
 	addWithID := func(key string) store.Op {
-		return op(store.KindAdd, "x", 1, store.Options{ID: store.RequestID{Key: key}})
+		return op(store.OpAdd, "x", 1, store.Options{ID: store.RequestID{Key: key}})
 	}
 	for name, e := range map[string]*Entry{
-		"coalesced deletes":      record(op(store.KindDelete, "x", 0), 2),
+		"coalesced deletes":      record(op(store.OpDelete, "x", 0), 2),
 		"coalesced adds with ID": record(addWithID("k"), 2),
 		"too many adds":          record(add, store.MaxCoalesced, store.Run{Delta: 1, Times: 1}),
 		"empty run":              record(add, 1, store.Run{Delta: 1}),
-		"empty name":             record(op(store.KindAdd, "", 1), 1),
-		"empty new name":         record(op(store.KindRename, "x", 0), 1),
-		"name too long":          record(op(store.KindAdd, strings.Repeat("x", 1<<16), 1), 1),
+		"empty name":             record(op(store.OpAdd, "", 1), 1),
+		"empty new name":         record(op(store.OpRename, "x", 0), 1),
+		"name too long":          record(op(store.OpAdd, strings.Repeat("x", 1<<16), 1), 1),
 		"request ID too long":    record(addWithID(strings.Repeat("k", 256)), 1),
 		"coalesced fractions":    record(withFraction(add, 1), 2),
-		"truncated effects":      record(internalOp(store.KindEffects, "", "\x00\x05abc"), 1),
+		"truncated effects":      record(internalOp(store.OpEffects, "", "\x00\x05abc"), 1),
 		"writes of aborted call": record(effectsOp(quipu.CodeAborted, add), 1),
 		"unknown call outcome":   record(effectsOp(quipu.CodeUnknown), 1),
 		"nested effects":         record(effectsOp(quipu.CodeOK, effectsOp(quipu.CodeOK, add)), 1),
-		"drop in effects":        record(effectsOp(quipu.CodeOK, op(store.KindDropAll, "x", 0)), 1),
+		"drop in effects":        record(effectsOp(quipu.CodeOK, op(store.OpDropAll, "x", 0)), 1),
 		"ID in effects":          record(effectsOp(quipu.CodeOK, addWithID("k")), 1),
 		"zero retention":         {Type: EntrySettings},
 		"negative timestamp":     {Type: EntryTime, Timestamp: -1},

@@ -13,7 +13,7 @@ import (
 	"github.com/quipudb/quipu/internal/store"
 )
 
-// Evaluate runs the calls (see store.Call) in entries, and replaces each with a KindEffects record. It does not change
+// Evaluate runs the calls (see store.Call) in entries, and replaces each with a OpEffects record. It does not change
 // the ledger's state. If evaluator is nil, the calls fail with CodeUnsupported.
 //
 // entries must be the next entries of the log, with their final Index, Term and Timestamp. No EntryRewind may precede a call.
@@ -209,7 +209,7 @@ func (f *fork) applyEntry(e *Entry) {
 func (f *fork) removeCalls() {
 	b := f.round.batch
 	for i := 0; b.Calls > 0 && i < len(b.Records); i++ {
-		if op := &b.Records[i].Op; op.Kind == store.KindCall {
+		if op := &b.Records[i].Op; op.Kind == store.OpCall {
 			f.replace(op, "", 0)
 		}
 	}
@@ -221,19 +221,19 @@ const effectsHeaderBytes = 1 + binary.MaxVarintLen32
 // reservedBytes returns the part of Batch.Bytes that a call leaves for its writes and reply.
 func reservedBytes(call *store.Op) int {
 	asEffects := *call
-	asEffects.Kind = store.KindEffects
+	asEffects.Kind = store.OpEffects
 	fixedBytes := store.MaxEncodedOpSize(&asEffects) - len(store.Payload(call)) + effectsHeaderBytes
 	return store.MaxEncodedOpSize(call) - fixedBytes
 }
 
-// replace turns a call of the current batch into a KindEffects record, whose writes and reply cost the given Batch.Bytes.
+// replace turns a call of the current batch into a OpEffects record, whose writes and reply cost the given Batch.Bytes.
 func (f *fork) replace(op *store.Op, encoded string, bytes int) {
 	growth := bytes - reservedBytes(op)
 	f.round.spareBytes -= growth
 	f.round.allowanceOf(op.Tenant).bytes += growth
 	f.round.batch.Bytes += growth
 	f.round.batch.Calls--
-	op.Kind = store.KindEffects
+	op.Kind = store.OpEffects
 	store.SetPayload(op, encoded)
 }
 
@@ -276,7 +276,7 @@ func (f *fork) admitReplay(op *store.Op, stored *store.Receipt) bool {
 	return true
 }
 
-// encode returns the payload of a KindEffects record.
+// encode returns the payload of a OpEffects record.
 func (f *fork) encode(fx *effects) string {
 	const chunkBytes = 16 << 10
 	if size := effectsHeaderBytes + len(fx.reply) + len(fx.writes); cap(f.arena) < size {

@@ -36,7 +36,7 @@ func do(tx store.Tx, o store.Op) store.Result {
 
 // increment adds 1 to the counter n, and replies with its value.
 func increment(tx store.Tx) (reply string, commit bool) {
-	return fmt.Sprint(do(tx, op(store.KindAdd, "n", 1)).Value.Floor()), true
+	return fmt.Sprint(do(tx, op(store.OpAdd, "n", 1)).Value.Floor()), true
 }
 
 // incrementThen returns a procedure that calls increment and then next, which returns the reply.
@@ -53,7 +53,7 @@ func replyOf(bytes int) func(store.Tx) (string, bool) {
 
 func callOp(input string, names ...string) store.Op {
 	call := store.Call{Names: names, Input: input}
-	o := internalOp(store.KindCall, "", string(call.Append(nil)))
+	o := internalOp(store.OpCall, "", string(call.Append(nil)))
 	if len(names) > 0 {
 		o.Name = names[0]
 	}
@@ -71,7 +71,7 @@ func effectsOp(code quipu.Code, writes ...store.Op) store.Op {
 	for i := range writes {
 		fx.writes = appendWrite(fx.writes, &writes[i])
 	}
-	return internalOp(store.KindEffects, "x", string(fx.append(nil)))
+	return internalOp(store.OpEffects, "x", string(fx.append(nil)))
 }
 
 // callLedger is a ledger on a memStorage, with helpers that evaluate and apply calls.
@@ -165,7 +165,7 @@ func TestFailedCalls(t *testing.T) {
 		"increment": increment, "long reply": replyOf(limit.StoredReplyBytes + 1), "huge reply": replyOf(limit.EffectsBytes),
 		"panic": incrementThen(func(store.Tx) string { panic("injected") }),
 		"endless writes": incrementThen(func(tx store.Tx) string {
-			for do(tx, op(store.KindAdd, "n", 1)).Code == quipu.CodeOK {
+			for do(tx, op(store.OpAdd, "n", 1)).Code == quipu.CodeOK {
 			}
 			return "ignored"
 		}),
@@ -195,7 +195,7 @@ func TestCallsThatAreNotEvaluated(t *testing.T) {
 	call := callOp("increment", "n")
 	cl.expectApplied("busy", cl.entry(0, call)) // without Evaluate
 
-	atomic := cl.entry(0, op(store.KindAdd, "n", 1), call)
+	atomic := cl.entry(0, op(store.OpAdd, "n", 1), call)
 	atomic.Batch.AddGroup(store.Group{Count: 2, AllOrNothing: true})
 	cl.evaluate(atomic)
 	cl.expectApplied("aborted, invalid", atomic)
@@ -225,11 +225,11 @@ func TestCallsThatAreNotEvaluated(t *testing.T) {
 
 // TestOperationsThatCallsCannotRun checks that a procedure cannot produce an entry that is malformed or leaves its tenant.
 func TestOperationsThatCallsCannotRun(t *testing.T) {
-	otherTenant := op(store.KindAdd, "n", 1)
+	otherTenant := op(store.OpAdd, "n", 1)
 	otherTenant.Tenant = "other"
 	for i, o := range []store.Op{
-		otherTenant, withKey(op(store.KindAdd, "n", 1), "k"), op(store.KindDropAll, "n", 0), op(store.KindAdd, "", 1), callOp("run", "n"),
-		op(store.KindGet, strings.Repeat("n", 1<<16), 0), op(store.KindAdd, "n", 1, store.Options{If: store.Precondition{Kind: 99}}),
+		otherTenant, withKey(op(store.OpAdd, "n", 1), "k"), op(store.OpDropAll, "n", 0), op(store.OpAdd, "", 1), callOp("run", "n"),
+		op(store.OpGet, strings.Repeat("n", 1<<16), 0), op(store.OpAdd, "n", 1, store.Options{If: store.Precondition{Kind: 99}}),
 	} {
 		t.Run(strconv.Itoa(i), func(t *testing.T) {
 			cl := newCallLedger(t, procedures{"run": incrementThen(func(tx store.Tx) string { return do(tx, o).Code.String() })})
@@ -246,10 +246,10 @@ func TestAbortedCallInNewTenant(t *testing.T) {
 			return "", false
 		},
 		"create": func(tx store.Tx) (string, bool) {
-			return do(tx, op(store.KindAdd, "n", 1, store.Options{If: store.Precondition{Kind: store.IfAbsent, Revision: 1}})).Code.String(), true
+			return do(tx, op(store.OpAdd, "n", 1, store.Options{If: store.Precondition{Kind: store.IfAbsent, Revision: 1}})).Code.String(), true
 		},
 	}
-	abort, dropAll, create := callOp("abort"), store.Op{Kind: store.KindDropAll}, callOp("create")
+	abort, dropAll, create := callOp("abort"), store.Op{Kind: store.OpDropAll}, callOp("create")
 	newCallLedger(t, procs).expect("aborted, ok ok", abort, create)
 	newCallLedger(t, procs).expect("aborted, ok, ok precondition-failed", abort, dropAll, create)
 }
@@ -265,12 +265,12 @@ func TestEvaluatedEntryAtAnotherPosition(t *testing.T) {
 		"term":      func(_ *callLedger, _, second *Entry) { second.Term++ },
 		"timestamp": func(_ *callLedger, _, second *Entry) { second.Timestamp++ },
 		"predecessor": func(_ *callLedger, first, _ *Entry) {
-			first.Batch = batchOf(op(store.KindAdd, "n", 1), op(store.KindGet, "n", 0))
+			first.Batch = batchOf(op(store.OpAdd, "n", 1), op(store.OpGet, "n", 0))
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			cl := newCallLedger(t, procedures{"increment": increment})
-			first, second := cl.entry(0, op(store.KindAdd, "n", 1)), cl.entry(1, callOp("increment"))
+			first, second := cl.entry(0, op(store.OpAdd, "n", 1)), cl.entry(1, callOp("increment"))
 			cl.evaluate(first, second)
 			move(cl, first, second)
 			late := *second
@@ -290,7 +290,7 @@ func TestEvaluatedEntryAtAnotherPosition(t *testing.T) {
 
 func TestEffectsApplyAtomically(t *testing.T) {
 	cl := newCallLedger(t, procedures{"increment": increment})
-	cl.expectApplied("busy", cl.entry(0, effectsOp(quipu.CodeOK, op(store.KindAdd, "n", 1), itemOp(store.KindAddItem, "n", "i"))))
+	cl.expectApplied("busy", cl.entry(0, effectsOp(quipu.CodeOK, op(store.OpAdd, "n", 1), itemOp(store.OpAddItem, "n", "i"))))
 	cl.expect("ok 1", callOp("increment"))
 }
 
@@ -320,9 +320,9 @@ func hundredNames() (names []string) {
 // newColdLedger returns a ledger whose cache is empty, and whose storage holds the counters n and m0 to m99.
 func newColdLedger(t *testing.T, p procedures) *callLedger {
 	cl := newCallLedger(t, p)
-	ops := []store.Op{op(store.KindSet, "n", 0)}
+	ops := []store.Op{op(store.OpSet, "n", 0)}
 	for _, name := range hundredNames() {
-		ops = append(ops, op(store.KindSet, name, 1))
+		ops = append(ops, op(store.OpSet, name, 1))
 	}
 	cl.apply(cl.entry(0, ops...))
 	cl.restart()
@@ -334,7 +334,7 @@ func readCounters(tx store.Tx) (sum string) {
 	defer func() { _ = recover() }()
 	total := int64(0)
 	for _, name := range hundredNames() {
-		total += do(tx, op(store.KindGet, name, 0)).Value.Floor()
+		total += do(tx, op(store.OpGet, name, 0)).Value.Floor()
 	}
 	return fmt.Sprint(total)
 }
@@ -363,7 +363,7 @@ func TestEvaluateWithStorageErrors(t *testing.T) {
 	e := cl.entry(0, callOp("increment", "n"))
 	batch := e.Batch
 	err := cl.Evaluate(t.Context(), []*Entry{e}, cl.procedures, cl.maxBytes)
-	if !errors.Is(err, injected) || e.Batch != batch || batch.Records[0].Op.Kind != store.KindCall || cl.cache.pins != 0 {
+	if !errors.Is(err, injected) || e.Batch != batch || batch.Records[0].Op.Kind != store.OpCall || cl.cache.pins != 0 {
 		t.Errorf("got error %v, the entry %+v and %d pins; want the injected error and no change", err, e, cl.cache.pins)
 	}
 
@@ -396,10 +396,10 @@ func TestListingRemovedItemsIsBounded(t *testing.T) {
 	const removed = 1000
 	churn := func(tx store.Tx) string {
 		for i := range removed + 1 {
-			do(tx, store.Op{Kind: store.KindAddItem, Tenant: quipu.DefaultTenant, Name: "s", Member: strconv.Itoa(i)})
+			do(tx, store.Op{Kind: store.OpAddItem, Tenant: quipu.DefaultTenant, Name: "s", Member: strconv.Itoa(i)})
 		}
 		for i := range removed {
-			do(tx, store.Op{Kind: store.KindRemoveItem, Tenant: quipu.DefaultTenant, Name: "s", Member: strconv.Itoa(i)})
+			do(tx, store.Op{Kind: store.OpRemoveItem, Tenant: quipu.DefaultTenant, Name: "s", Member: strconv.Itoa(i)})
 		}
 		return ""
 	}
@@ -518,11 +518,11 @@ type rateLimiter struct {
 }
 
 func (r *rateLimiter) Evaluate(dst []byte, tenant string, call *store.Call, tx store.Tx) ([]byte, bool) {
-	r.ops[0] = store.Op{Kind: store.KindAdd, Tenant: tenant, Name: call.Names[0], Value: quipu.Int(1), IntegerOnly: true}
+	r.ops[0] = store.Op{Kind: store.OpAdd, Tenant: tenant, Name: call.Names[0], Value: quipu.Int(1), IntegerOnly: true}
 	tx.Do(r.ops[:], false /* allOrNothing */, r.results[:])
 	value := r.results[0].Value.Floor()
 	if value == 1 {
-		r.ops[0] = store.Op{Kind: store.KindExpire, Tenant: tenant, Name: call.Names[0], Options: &r.expiry}
+		r.ops[0] = store.Op{Kind: store.OpExpire, Tenant: tenant, Name: call.Names[0], Options: &r.expiry}
 		tx.Do(r.ops[:], false /* allOrNothing */, r.results[:])
 	}
 	return strconv.AppendInt(dst, value, 10), true

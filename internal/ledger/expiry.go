@@ -145,7 +145,7 @@ func SweepBatch(ops []store.Op) *store.Batch {
 }
 
 func sweepOp(tenant, name string) store.Op {
-	return store.Op{Kind: store.KindSweep, Tenant: tenant, Name: name}
+	return store.Op{Kind: store.OpSweep, Tenant: tenant, Name: name}
 }
 
 // cachedSweeps returns sweep operations for expired names in the cache.

@@ -15,7 +15,7 @@ import (
 func expiringCounters(names int, ttl int64) (ops []store.Op) {
 	options := store.Options{Expiry: store.Expiry{Mode: store.ExpirySet, Ms: ttl}}
 	for i := range names {
-		ops = append(ops, op(store.KindSet, fmt.Sprintf("c%06d", i), 1, options))
+		ops = append(ops, op(store.OpSet, fmt.Sprintf("c%06d", i), 1, options))
 	}
 	return ops
 }
@@ -70,7 +70,7 @@ func TestSweepDroppedNames(t *testing.T) {
 			if where == "in Pebble" {
 				tl.checkpointAndReopen()
 			}
-			tl.exec(op(store.KindDropTenant, "", 0))
+			tl.exec(op(store.OpDropTenant, "", 0))
 			tl.now += 10
 			calls := 0
 			for due, ok := tl.NextExpiry(); ok && due <= tl.now; due, ok = tl.NextExpiry() {

@@ -36,7 +36,7 @@ func (c *cache) hasFieldList(op *store.Op, e *cacheEntry, missing *missingKeys) 
 // cachesSums reports whether a name gets a sumTable. A name that is too large would only evict the
 // tables of the others, and then its own.
 func (c *cache) cachesSums(e *cacheEntry) bool {
-	if e.kind != store.KindSums || c.fork != nil {
+	if e.kind != store.TypeSums || c.fork != nil {
 		return false
 	}
 	return e.value*sumFieldBytes < c.maxBytes/4 || c.sums.tables.Contains(c.setOf(e))
@@ -85,7 +85,7 @@ func (c *cache) prefetchItems(set setKey, items []string) {
 	c.filter.prefetch(hashes)
 }
 
-// requireAbsent returns the code of a store.KindRequireAbsent.
+// requireAbsent returns the code of a store.OpRequireAbsent.
 func (sm *machine) requireAbsent(op *store.Op, v *nameView) quipu.Code {
 	if !v.exists {
 		return quipu.CodeOK
@@ -98,7 +98,7 @@ func (sm *machine) requireAbsent(op *store.Op, v *nameView) quipu.Code {
 	return quipu.CodeOK
 }
 
-// writeFieldList applies a store.KindInsertFields or store.KindAddCells, either entirely or not at all.
+// writeFieldList applies a store.OpInsertFields or store.OpAddCells, either entirely or not at all.
 func (sm *machine) writeFieldList(op *store.Op, hash uint64, v nameView, res *store.Result) {
 	c := sm.cache
 	if !c.undo.enabled {
@@ -110,7 +110,7 @@ func (sm *machine) writeFieldList(op *store.Op, hash uint64, v nameView, res *st
 	v = sm.prepareWrite(op, hash, v)
 	isNew := !v.exists
 	if isNew {
-		sm.createName(v.tenant, v.index, op.Kind.NameKind())
+		sm.createName(v.tenant, v.index, op.Kind.NameType())
 		v = sm.viewOf(v.tenant, v.index)
 	}
 	e := c.markDirty(v.index)
@@ -125,7 +125,7 @@ func (sm *machine) writeFieldList(op *store.Op, hash uint64, v nameView, res *st
 		}
 	}
 	e.revision = sm.meta.opNumber
-	res.Changed, res.Kind, res.Value, res.Revision = true, e.kind, quipu.Int(e.value), e.revision
+	res.Changed, res.Type, res.Value, res.Revision = true, e.kind, quipu.Int(e.value), e.revision
 	sm.applyExpire(v, op.Options, res)
 }
 
@@ -151,7 +151,7 @@ func (sm *machine) writeFields(op *store.Op, v *nameView) quipu.Code {
 
 // newFieldValue appends to dst the value of a field after one entry of a list.
 func newFieldValue(dst []byte, kind store.Kind, stored []byte, cell store.Cell) ([]byte, quipu.Code) {
-	if kind == store.KindInsertFields {
+	if kind == store.OpInsertFields {
 		if stored != nil {
 			return nil, quipu.CodePrecondition
 		}

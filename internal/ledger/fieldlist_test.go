@@ -29,7 +29,7 @@ type cellKey struct {
 
 func listSums(name string) store.ListRequest {
 	return store.ListRequest{
-		Target: store.ListItems, Kind: store.KindSums, Tenant: quipu.DefaultTenant, Name: name, Limit: limit.ListPage,
+		Target: store.ListItems, Type: store.TypeSums, Tenant: quipu.DefaultTenant, Name: name, Limit: limit.ListPage,
 	}
 }
 
@@ -67,7 +67,7 @@ func encodeSum(sum int64, cells ...int64) []byte {
 // newLedgerWithSum returns a ledger in which the field "0" of "sums" has the given stored value.
 func newLedgerWithSum(t *testing.T, value []byte) *testLedger {
 	l := newTestLedger(t, pebblekv.Options{})
-	l.exec(listOp(store.KindAddCells, "sums", 0, 1))
+	l.exec(listOp(store.OpAddCells, "sums", 0, 1))
 	l.cache.setItem(l.cache.current.items.entries[0].set, "0", value)
 	l.checkpointAndReopen()
 	return l
@@ -75,9 +75,9 @@ func newLedgerWithSum(t *testing.T, value []byte) *testLedger {
 
 func TestFailedListChangesNothing(t *testing.T) {
 	l := newLedgerWithSum(t, encodeSum(math.MaxInt64, 0, math.MaxInt64))
-	l.exec(listOp(store.KindAddCells, "sums", -2, 0))
+	l.exec(listOp(store.OpAddCells, "sums", -2, 0))
 	want := listCells(t, l.Ledger, "sums")
-	if got := l.exec(listOp(store.KindAddCells, "sums", -50, 50)).Code; got != quipu.CodeOverflow {
+	if got := l.exec(listOp(store.OpAddCells, "sums", -50, 50)).Code; got != quipu.CodeOverflow {
 		t.Fatalf("got %v, want %v", got, quipu.CodeOverflow)
 	}
 	if got := listCells(t, l.Ledger, "sums"); !maps.Equal(got, want) {
@@ -89,7 +89,7 @@ func TestFailedListChangesNothing(t *testing.T) {
 func TestChecksumCoversCells(t *testing.T) {
 	checksum := func(value []byte) uint64 {
 		l := newLedgerWithSum(t, value)
-		l.exec(listOp(store.KindAddCells, "sums", 0, 1))
+		l.exec(listOp(store.OpAddCells, "sums", 0, 1))
 		return l.Stats().Checksum
 	}
 	if checksum(encodeSum(3, 0, 1, 1, 2)) == checksum(encodeSum(3, 0, 2, 1, 1)) {
@@ -100,10 +100,10 @@ func TestChecksumCoversCells(t *testing.T) {
 func TestMalformedSumIsAnError(t *testing.T) {
 	for _, value := range [][]byte{{}, {0x80}, encodeSum(5)} {
 		l := newLedgerWithSum(t, value)
-		get := []store.Op{itemOp(store.KindGetField, "sums", "0")}
+		get := []store.Op{itemOp(store.OpGetField, "sums", "0")}
 		readErr := l.Read(t.Context(), 0, get, make([]store.Result, 1))
 		_, listErr := l.List(t.Context(), 0, listSums("sums"))
-		add := batchOf(listOp(store.KindAddCells, "sums", 0, 1))
+		add := batchOf(listOp(store.OpAddCells, "sums", 0, 1))
 		_, addErr := l.tryApply(&Entry{Type: EntryBatch, Incarnation: testIncarnation, Sequence: 2, Batch: add})
 		for action, err := range map[string]error{"read": readErr, "list": listErr, "add": addErr} {
 			if !errors.Is(err, ErrInconsistent) {
@@ -137,7 +137,7 @@ func FuzzAddCell(f *testing.F) {
 	f.Add(encodeSum(3, 0, 1, 7, 2), uint16(3), int64(-1), uint64(1))
 	f.Add(encodeSum(0, 0, math.MaxInt64, 1, -math.MaxInt64), uint16(0), int64(1), uint64(0))
 	isValid := func(value []byte) bool {
-		sum, cells, err := decodeItemValue(store.KindSums, value)
+		sum, cells, err := decodeItemValue(store.TypeSums, value)
 		return err == nil && checkCells(sum, cells) == nil
 	}
 	f.Fuzz(func(t *testing.T, stored []byte, index uint16, floor int64, fraction uint64) {

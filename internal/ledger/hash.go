@@ -30,18 +30,18 @@ func (sm *machine) applyFieldOp(op *store.Op, hash uint64, v nameView, opts *sto
 		return res
 	}
 	switch op.Kind {
-	case store.KindGetField:
+	case store.OpGetField:
 		res.MemberExisted = exists
-	case store.KindAddField:
+	case store.OpAddField:
 		sum, ok := res.Value.Add(op.Value)
 		if !ok {
 			res.Code = quipu.CodeOverflow
 			return res
 		}
 		sm.writeField(sm.prepareWrite(op, hash, v), op.Member, sum, !exists, &res)
-	case store.KindSetField:
+	case store.OpSetField:
 		sm.writeField(sm.prepareWrite(op, hash, v), op.Member, op.Value, !exists, &res)
-	case store.KindRemoveField:
+	case store.OpRemoveField:
 		sm.removeItem(op, sm.prepareWrite(op, hash, v), &res)
 		res.Value = quipu.Decimal{}
 	}
@@ -54,7 +54,7 @@ func (sm *machine) writeField(v nameView, field string, number quipu.Decimal, is
 	if v.exists {
 		e = sm.cache.markDirty(v.index)
 	} else {
-		e = sm.createName(v.tenant, v.index, store.KindHash)
+		e = sm.createName(v.tenant, v.index, store.TypeHash)
 	}
 	var buffer [2 * binary.MaxVarintLen64]byte
 	sm.cache.setItem(sm.cache.setOf(e), field, store.AppendDecimal(buffer[:0], number))
@@ -63,5 +63,5 @@ func (sm *machine) writeField(v nameView, field string, number quipu.Decimal, is
 	}
 	e.revision = sm.meta.opNumber
 	res.MemberExisted, res.Changed = !isNew, true
-	res.Kind, res.Value, res.Revision = store.KindHash, number, e.revision
+	res.Type, res.Value, res.Revision = store.TypeHash, number, e.revision
 }

@@ -153,8 +153,8 @@ func (tl *testLedger) addFiller() {
 	for i := range 200 {
 		for _, side := range []string{"!", "~"} {
 			name := fmt.Sprintf("%s%028d%02d", side, i, tl.fillerCount)
-			ops = append(ops, op(store.KindSet, name, 1, store.Options{ID: store.RequestID{Key: name}}),
-				itemOp(store.KindAddItem, fmt.Sprint(side, tl.fillerCount), name))
+			ops = append(ops, op(store.OpSet, name, 1, store.Options{ID: store.RequestID{Key: name}}),
+				itemOp(store.OpAddItem, fmt.Sprint(side, tl.fillerCount), name))
 		}
 	}
 	tl.exec(ops...)
@@ -177,7 +177,7 @@ func withFraction(o store.Op, fraction uint64) store.Op {
 
 // renameOp returns a rename in the default tenant.
 func renameOp(from, to string) store.Op {
-	return op(store.KindRename, from, 0, store.Options{NewName: to})
+	return op(store.OpRename, from, 0, store.Options{NewName: to})
 }
 
 // internalOp returns an operation of an internal kind in the default tenant.

@@ -22,8 +22,8 @@ func TestVerifyHiddenNames(t *testing.T) {
 		"stored totals":                func(tl *testLedger) { tl.meta.userNames.hidden-- },
 	} {
 		tl := newTestLedger(t, pebblekv.Options{})
-		tl.exec(withFraction(op(store.KindAdd, "a", 1), half), op(store.KindAdd, "b", 2), itemOp(store.KindAddItem, "s", "i"),
-			op(store.KindAdd, naming.HiddenPrefix+"a", 100), itemOp(store.KindAddItem, naming.HiddenPrefix+"s", "i"))
+		tl.exec(withFraction(op(store.OpAdd, "a", 1), half), op(store.OpAdd, "b", 2), itemOp(store.OpAddItem, "s", "i"),
+			op(store.OpAdd, naming.HiddenPrefix+"a", 100), itemOp(store.OpAddItem, naming.HiddenPrefix+"s", "i"))
 		corrupt(tl)
 		tl.checkpoint()
 		tl.Close()
@@ -48,21 +48,21 @@ func TestExportOmitsExpiredHiddenNames(t *testing.T) {
 	}
 	const expired, live = naming.HiddenPrefix + "expired", naming.HiddenPrefix + "live"
 	tl := newTestLedger(t, pebblekv.Options{})
-	setLive := withFraction(op(store.KindSet, live, 1, ttl(11)), half)
-	seen := tl.exec(op(store.KindSet, expired, 1, ttl(10)), setLive, op(store.KindSet, "a", 1)).Revision
+	setLive := withFraction(op(store.OpSet, live, 1, ttl(11)), half)
+	seen := tl.exec(op(store.OpSet, expired, 1, ttl(10)), setLive, op(store.OpSet, "a", 1)).Revision
 	tl.advanceClock(10)
 	tl.checkpoint()
 	tl.opts.FS = exportAndImport(t, tl.DiskLedger, tl.opts.FS)
 	tl.Close()
 	tl.open()
-	if r := tl.read(op(store.KindGet, live, 0)); r.Value.String() != "1.5" || r.ExpireAt != tl.now+1 {
+	if r := tl.read(op(store.OpGet, live, 0)); r.Value.String() != "1.5" || r.ExpireAt != tl.now+1 {
 		t.Errorf("got %+v, want 1.5 with its expiry", r)
 	}
 	unchanged := store.Options{If: store.Precondition{Kind: store.IfAbsent, Revision: seen}}
-	if r := tl.exec(op(store.KindSet, "b", 1, unchanged)); r.Code != quipu.CodeOK {
+	if r := tl.exec(op(store.OpSet, "b", 1, unchanged)); r.Code != quipu.CodeOK {
 		t.Errorf("write if nothing was removed: got %v, want ok", r.Code)
 	}
-	if r := tl.exec(op(store.KindDropAll, "", 0)); r.Old != quipu.Int(2) {
+	if r := tl.exec(op(store.OpDropAll, "", 0)); r.Old != quipu.Int(2) {
 		t.Errorf("got %d names, want 2", r.Old.Floor())
 	}
 }
@@ -73,7 +73,7 @@ func TestRandomAmongHiddenNames(t *testing.T) {
 	tl := newTestLedger(t, pebblekv.Options{})
 	var ops []store.Op
 	for i := range visible * hiddenPerVisible {
-		ops = append(ops, op(store.KindAdd, fmt.Sprint(naming.HiddenPrefix, i), 1), op(store.KindAdd, fmt.Sprintf("%04d", i%visible), 1))
+		ops = append(ops, op(store.OpAdd, fmt.Sprint(naming.HiddenPrefix, i), 1), op(store.OpAdd, fmt.Sprintf("%04d", i%visible), 1))
 	}
 	tl.exec(ops...)
 	late := 0
@@ -96,7 +96,7 @@ func TestChecksumCoversFractions(t *testing.T) {
 	seen := make(map[uint64]bool)
 	for _, fraction := range []uint64{0, 1, half} {
 		tl := newTestLedger(t, pebblekv.Options{})
-		tl.exec(withFraction(op(store.KindAdd, "x", 1), fraction))
+		tl.exec(withFraction(op(store.OpAdd, "x", 1), fraction))
 		_, sum := tl.Checksum()
 		if seen[sum] {
 			t.Errorf("the fraction %d does not change the checksum", fraction)

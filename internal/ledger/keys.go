@@ -118,12 +118,12 @@ func appendNameValue(dst []byte, s *nameState) []byte {
 
 func decodeNameValue(data []byte) (nameState, error) {
 	d := decoder{data: data}
-	s := nameState{kind: store.NameKind(d.byte()), value: d.varint(), revision: d.uvarint()}
+	s := nameState{kind: store.NameType(d.byte()), value: d.varint(), revision: d.uvarint()}
 	s.expireAt = int64(d.uvarint())
 	s.set = d.uvarint()
 	s.fraction = d.fraction()
 	s.packed = string(d.data)
-	if s.kind == store.KindNone || s.kind > store.KindPacked || s.packed != "" && s.kind != store.KindPacked {
+	if s.kind == store.TypeNone || s.kind > store.TypePacked || s.packed != "" && s.kind != store.TypePacked {
 		d.fail()
 	}
 	return s, d.err
@@ -136,12 +136,12 @@ var errMalformedItem = fmt.Errorf("%w: the value of an item or field cannot be d
 
 // decodeItemValue decodes the stored value of an item or field of a name of the given kind. The number
 // is 0 for an item of a set, and if data is nil. Only packed sums have cells, which alias data.
-func decodeItemValue(kind store.NameKind, data []byte) (number quipu.Decimal, cells string, err error) {
-	if data == nil || kind == store.KindItems && len(data) == 0 {
+func decodeItemValue(kind store.NameType, data []byte) (number quipu.Decimal, cells string, err error) {
+	if data == nil || kind == store.TypeSet && len(data) == 0 {
 		return number, "", nil
 	}
 	number, cells, ok := store.CutDecimal(unsafeString(data))
-	if hasCells := cells != ""; !ok || !hasFields(kind) || hasCells != (kind == store.KindSums) {
+	if hasCells := cells != ""; !ok || !hasFields(kind) || hasCells != (kind == store.TypeSums) {
 		return quipu.Decimal{}, "", errMalformedItem
 	}
 	return number, cells, nil
@@ -215,7 +215,7 @@ const (
 // The fields in brackets are present if their flag is set. They default to CodeOK, 0 and no expiry.
 // The time and revision are stored as differences from now and revision.
 func appendResult(dst []byte, r *store.Result, now int64, revision uint64) []byte {
-	flags := uint64(r.Kind) << resultKindShift
+	flags := uint64(r.Type) << resultKindShift
 	set := func(bit uint64, on bool) {
 		if on {
 			flags |= bit
@@ -246,12 +246,12 @@ func appendResult(dst []byte, r *store.Result, now int64, revision uint64) []byt
 
 func (d *decoder) result(now int64, revision uint64) store.Result {
 	flags := d.uvarint()
-	if flags>>resultKindShift > uint64(store.KindPacked) {
+	if flags>>resultKindShift > uint64(store.TypePacked) {
 		d.fail()
 	}
 	r := store.Result{
 		Existed: flags&resultExisted != 0, Changed: flags&resultChanged != 0, Replayed: flags&resultReplayed != 0,
-		MemberExisted: flags&resultMemberExisted != 0, Kind: store.NameKind(flags >> resultKindShift),
+		MemberExisted: flags&resultMemberExisted != 0, Type: store.NameType(flags >> resultKindShift),
 	}
 	var valueFraction, oldFraction uint64
 	if flags&resultCode != 0 {

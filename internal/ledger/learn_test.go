@@ -16,7 +16,7 @@ import (
 // addItems returns operations that add the items from first up to end to a set, in an order that is not sorted.
 func addItems(set string, first, end int) (ops []store.Op) {
 	for i := first; i < end; i++ {
-		ops = append(ops, itemOp(store.KindAddItem, set, fmt.Sprint(i)))
+		ops = append(ops, itemOp(store.OpAddItem, set, fmt.Sprint(i)))
 	}
 	return ops
 }
@@ -45,7 +45,7 @@ func TestItemFilter(t *testing.T) {
 	l := newScanningLedger(t, cacheBytes)
 	addScattered := func(first, end int) (ops []store.Op) {
 		for i := first; i < end; i++ {
-			ops = append(ops, itemOp(store.KindAddItem, "set", fmt.Sprint(uint32(i)*0x9e3779b1)))
+			ops = append(ops, itemOp(store.OpAddItem, "set", fmt.Sprint(uint32(i)*0x9e3779b1)))
 		}
 		return ops
 	}
@@ -82,7 +82,7 @@ func TestItemFilter(t *testing.T) {
 	l.SetCacheBytes(cacheBytes)
 	grow("after raising the limit", 20, 15*batch)
 
-	l.commit(op(store.KindDelete, "set", 0))
+	l.commit(op(store.OpDelete, "set", 0))
 	wantBytes("after dropping the set", 0, cacheBytes/30)
 }
 
@@ -92,7 +92,7 @@ func TestSumsStayCached(t *testing.T) {
 	l := newScanningLedger(t, cacheBytes)
 	add := func(when string, first, end int, wantLookups bool) {
 		t.Helper()
-		if got := l.lookups(listOp(store.KindAddCells, "sums", first, end)); got > 2 != wantLookups {
+		if got := l.lookups(listOp(store.OpAddCells, "sums", first, end)); got > 2 != wantLookups {
 			t.Errorf("%s: got %d lookups for %d fields", when, got, end-first)
 		}
 	}
@@ -107,13 +107,13 @@ func TestSumsStayCached(t *testing.T) {
 	add("after the second scan", 0, 4000, false)
 
 	for i := range 30 {
-		l.commit(listOp(store.KindAddCells, fmt.Sprint("other", i), 0, 3000))
+		l.commit(listOp(store.OpAddCells, fmt.Sprint("other", i), 0, 3000))
 	}
 	if got := l.Stats().CacheBytes; got > cacheBytes {
 		t.Errorf("the cache has %d bytes, want at most %d", got, cacheBytes)
 	}
 	add("after its eviction", 0, 100, true)
-	l.commit(op(store.KindDropTenant, "", 0))
+	l.commit(op(store.OpDropTenant, "", 0))
 	if got := l.cache.sums.bytes; got != 0 {
 		t.Errorf("the sums of a dropped tenant use %d bytes", got)
 	}
@@ -130,21 +130,21 @@ func TestScansOfEqualSetIDs(t *testing.T) {
 	}
 	for i, tenant := range []string{"a", "b"} {
 		l.meta.lastSetID, l.cache.saved.lastSetID = 0, 0
-		write(tenant, store.KindInsertFields, 100*i, 100*i+100)
-		write(tenant, store.KindAddCells, 100*i, 100*i+100)
+		write(tenant, store.OpInsertFields, 100*i, 100*i+100)
+		write(tenant, store.OpAddCells, 100*i, 100*i+100)
 	}
 	l.reopen()
 	l.storage.rangeFetches = nil
-	write("a", store.KindInsertFields, 500, 600)
-	write("a", store.KindAddCells, 500, 600)
+	write("a", store.OpInsertFields, 500, 600)
+	write("a", store.OpAddCells, 500, 600)
 	if got := len(l.storage.rangeFetches); got != 2 {
 		t.Fatalf("got %d scans, want one for each name", got)
 	}
 
-	if got := write("b", store.KindInsertFields, 150, 151).Code; got != quipu.CodePrecondition {
+	if got := write("b", store.OpInsertFields, 150, 151).Code; got != quipu.CodePrecondition {
 		t.Errorf("inserting a stored field: got %v, want %v", got, quipu.CodePrecondition)
 	}
-	if got := write("b", store.KindAddCells, 90, 110).Value; got != quipu.Int(110) {
+	if got := write("b", store.OpAddCells, 90, 110).Value; got != quipu.Int(110) {
 		t.Errorf("adding to 10 stored and 10 new fields: got %v fields, want 110", got)
 	}
 }
@@ -206,9 +206,9 @@ func (m *eventModel) step(t *testing.T, commit func(*store.Batch)) {
 	}
 	ids.Add(fmt.Append(nil, id), store.Cell{})
 	b := batchOf(
-		itemOp(store.KindRemoveField, name, removed),
-		adds.Op(store.KindAddCells, quipu.DefaultTenant, name),
-		ids.Op(store.KindInsertFields, quipu.DefaultTenant, "ids"),
+		itemOp(store.OpRemoveField, name, removed),
+		adds.Op(store.OpAddCells, quipu.DefaultTenant, name),
+		ids.Op(store.OpInsertFields, quipu.DefaultTenant, "ids"),
 	)
 	b.AddGroup(store.Group{Count: len(b.Records), AllOrNothing: true})
 	commit(b)

@@ -20,17 +20,17 @@ import (
 func TestFailedApply(t *testing.T) {
 	tl := newTestLedger(t, pebblekv.Options{})
 	tl.addFiller()
-	tl.exec(op(store.KindSet, "x", 5))
+	tl.exec(op(store.OpSet, "x", 5))
 	tl.checkpointAndReopen()
 	before, _ := tl.CheckpointIndex()
-	tl.load(op(store.KindGet, "!!", 0))
+	tl.load(op(store.OpGet, "!!", 0))
 
 	// The add to the cached name "!!" succeeds, and then reading "x" fails.
 	errInjected := errors.New("injected read error")
 	tl.onRead = func() error { return errInjected }
 	tl.sequence++
 	_, err := tl.tryApply(&Entry{Type: EntryBatch, Incarnation: testIncarnation, Sequence: tl.sequence,
-		Batch: batchOf(op(store.KindAdd, "!!", 1), op(store.KindAdd, "x", 1))})
+		Batch: batchOf(op(store.OpAdd, "!!", 1), op(store.OpAdd, "x", 1))})
 	if !errors.Is(err, errInjected) {
 		t.Fatalf("Apply: got error %v, want %v", err, errInjected)
 	}
@@ -42,7 +42,7 @@ func TestFailedApply(t *testing.T) {
 	if _, err := tl.tryApply(&Entry{Type: EntryTime}); !errors.Is(err, errInjected) {
 		t.Errorf("next Apply: got error %v, want %v", err, errInjected)
 	}
-	ops, results := []store.Op{op(store.KindGet, "!!", 0)}, make([]store.Result, 1)
+	ops, results := []store.Op{op(store.OpGet, "!!", 0)}, make([]store.Result, 1)
 	if tl.TryRead(tl.now, ops, results) {
 		t.Errorf("TryRead: got %+v, want failure", results[0])
 	}
@@ -59,7 +59,7 @@ func TestFailedApply(t *testing.T) {
 	if index, _ := tl.Applied(); index != before {
 		t.Fatalf("after reopening: got applied index %d, want %d", index, before)
 	}
-	if got := tl.read(op(store.KindGet, "!!", 0)); got.Existed {
+	if got := tl.read(op(store.OpGet, "!!", 0)); got.Existed {
 		t.Errorf("after reopening: got %+v, want an absent name", got)
 	}
 }
@@ -68,7 +68,7 @@ func TestFailedApply(t *testing.T) {
 // errClosed.
 func TestCloseDuringIO(t *testing.T) {
 	ctx := context.Background()
-	x := op(store.KindGet, "x", 0)
+	x := op(store.OpGet, "x", 0)
 	for name, call := range map[string]func(*DiskLedger) error{
 		"load": func(l *DiskLedger) error { return l.Load(ctx, []store.Op{x}) },
 		"list": func(l *DiskLedger) error {
@@ -81,9 +81,9 @@ func TestCloseDuringIO(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			tl := newTestLedger(t, pebblekv.Options{})
 			tl.addFiller()
-			tl.exec(op(store.KindSet, "x", 5))
+			tl.exec(op(store.OpSet, "x", 5))
 			tl.checkpointAndReopen()
-			tl.read(op(store.KindGet, "!", 0)) // cache the tenant
+			tl.read(op(store.OpGet, "!", 0)) // cache the tenant
 			closed := make(chan error, 1)
 			startClose := func() error {
 				go func() { closed <- tl.Close() }()
@@ -121,7 +121,7 @@ func (tl *testLedger) checkClosing() error {
 // after the retention is greatly reduced.
 func TestShortenRetention(t *testing.T) {
 	tl := newTestLedger(t, pebblekv.Options{})
-	add := op(store.KindAdd, "x", 1, store.Options{ID: store.RequestID{Key: "key"}})
+	add := op(store.OpAdd, "x", 1, store.Options{ID: store.RequestID{Key: "key"}})
 	tl.advanceClock(testRetentionMs - 1)
 	tl.exec(add)
 	const retention = testRetentionMs / 10
@@ -141,8 +141,8 @@ func TestShortenRetention(t *testing.T) {
 // of one at a time.
 func TestManyOverflowingAdds(t *testing.T) {
 	tl := newTestLedger(t, pebblekv.Options{})
-	tl.exec(op(store.KindSet, "x", math.MaxInt64-1))
-	add := op(store.KindAdd, "x", 1)
+	tl.exec(op(store.OpSet, "x", math.MaxInt64-1))
+	add := op(store.OpAdd, "x", 1)
 	b := new(store.Batch)
 	b.Reset()
 	const times = 1 << 30

@@ -88,7 +88,7 @@ func (c *cache) listSource(req *store.ListRequest, ld *loader) *listSource {
 		if !c.sortNames(t.keyspace, ld) {
 			return nil
 		}
-		source := c.nameSource(t, req.Kind)
+		source := c.nameSource(t, req.Type)
 		if req.Target == store.ListNames {
 			source.first = firstVisibleName
 		}
@@ -121,14 +121,14 @@ func (c *cache) sortChanges(ld *loader, sortSome func(*changeSet) bool) bool {
 }
 
 // listedKind returns the kind that the name of a store.ListItems request must have.
-func listedKind(req *store.ListRequest) store.NameKind {
-	if hasFields(req.Kind) {
-		return req.Kind
+func listedKind(req *store.ListRequest) store.NameType {
+	if hasFields(req.Type) {
+		return req.Type
 	}
-	return store.KindItems
+	return store.TypeSet
 }
 
-func (c *cache) nameSource(t *tenant, kind store.NameKind) *listSource {
+func (c *cache) nameSource(t *tenant, kind store.NameType) *listSource {
 	return &listSource{
 		prefix:  appendNameKey(nil, t.keyspace, ""),
 		stored:  t.keyspace&^reservedKeyspaceBit <= c.saved.lastKeyspace,
@@ -140,9 +140,9 @@ func (c *cache) nameSource(t *tenant, kind store.NameKind) *listSource {
 			} else if value != nil {
 				s, err = decodeNameValue(value)
 			}
-			listed = s.kind != store.KindNone && !c.meta.isExpired(s.expireAt) && (kind == store.KindNone || s.kind == kind)
+			listed = s.kind != store.TypeNone && !c.meta.isExpired(s.expireAt) && (kind == store.TypeNone || s.kind == kind)
 			e = store.ListEntry{
-				Name: name, Kind: s.kind, Value: s.decimal(), Packed: s.packed,
+				Name: name, Type: s.kind, Value: s.decimal(), Packed: s.packed,
 				Revision: s.revision, ExpireAt: s.expireAt,
 			}
 			return e, listed, err
@@ -150,7 +150,7 @@ func (c *cache) nameSource(t *tenant, kind store.NameKind) *listSource {
 	}
 }
 
-func (c *cache) itemSource(set setKey, kind store.NameKind) *listSource {
+func (c *cache) itemSource(set setKey, kind store.NameType) *listSource {
 	return &listSource{
 		prefix:  appendItemKey(nil, set.keyspace, set.set, ""),
 		stored:  set.set <= c.saved.lastSetID,

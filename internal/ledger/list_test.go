@@ -41,12 +41,12 @@ func TestListScanLimit(t *testing.T) {
 	const names = 3 * maxPageScan
 	var ops []store.Op
 	for i := range names {
-		ops = append(ops, op(store.KindSet, fmt.Sprintf("c%06d", i), 1))
+		ops = append(ops, op(store.OpSet, fmt.Sprintf("c%06d", i), 1))
 	}
-	tl.exec(append(ops, itemOp(store.KindAddItem, "set", "i"))...)
+	tl.exec(append(ops, itemOp(store.OpAddItem, "set", "i"))...)
 	list := func(where string) {
 		t.Helper()
-		sets, pages := tl.listAll(store.ListRequest{Tenant: quipu.DefaultTenant, Kind: store.KindItems, Limit: 10})
+		sets, pages := tl.listAll(store.ListRequest{Tenant: quipu.DefaultTenant, Type: store.TypeSet, Limit: 10})
 		if len(sets) != 1 || sets[0] != "set" || pages != 4 {
 			t.Errorf("%s: got sets %q in %d pages, want one set in 4 pages", where, sets, pages)
 		}
@@ -55,7 +55,7 @@ func TestListScanLimit(t *testing.T) {
 	tl.checkpointAndReopen()
 	list("in Pebble")
 	for i := range ops {
-		ops[i].Kind, ops[i].Value = store.KindDelete, quipu.Int(0)
+		ops[i].Kind, ops[i].Value = store.OpDelete, quipu.Int(0)
 	}
 	tl.exec(ops...)
 	list("removed")
@@ -70,7 +70,7 @@ func TestListTenantsMemory(t *testing.T) {
 	const tenants = 1000
 	var ops []store.Op
 	for i := range tenants {
-		o := op(store.KindSet, "x", 1)
+		o := op(store.OpSet, "x", 1)
 		o.Tenant = fmt.Sprintf("t%04d", i)
 		ops = append(ops, o)
 	}
@@ -95,17 +95,17 @@ func TestListTenantsMemory(t *testing.T) {
 func TestListUnsorted(t *testing.T) {
 	t.Run("names", func(t *testing.T) {
 		req := store.ListRequest{Target: store.ListNames, Prefix: "k"}
-		testListUnsorted(t, req, func(name string) store.Op { return op(store.KindAdd, name, 1) })
+		testListUnsorted(t, req, func(name string) store.Op { return op(store.OpAdd, name, 1) })
 	})
 	t.Run("items", func(t *testing.T) {
 		req := store.ListRequest{Target: store.ListItems, Name: "s"}
-		testListUnsorted(t, req, func(item string) store.Op { return itemOp(store.KindAddItem, "s", item) })
+		testListUnsorted(t, req, func(item string) store.Op { return itemOp(store.OpAddItem, "s", item) })
 	})
 }
 
 func testListUnsorted(t *testing.T, req store.ListRequest, create func(key string) store.Op) {
 	l := newMemLedger(t, Options{})
-	l.commit(op(store.KindAdd, "x", 1)) // caches the tenant
+	l.commit(op(store.OpAdd, "x", 1)) // caches the tenant
 	var got, want []string
 	add := func(n int) {
 		var ops []store.Op
@@ -148,7 +148,7 @@ func testListUnsorted(t *testing.T, req store.ListRequest, create func(key strin
 func TestRecreatedName(t *testing.T) {
 	tl := newTestLedger(t, pebblekv.Options{})
 	for range 2 {
-		tl.exec(slices.Repeat([]store.Op{op(store.KindSet, "lock", 1), op(store.KindDelete, "lock", 0)}, 10)...)
+		tl.exec(slices.Repeat([]store.Op{op(store.OpSet, "lock", 1), op(store.OpDelete, "lock", 0)}, 10)...)
 		if got := len(tl.cache.current.sortedNames.unsorted); got != 1 {
 			t.Errorf("got %d tracked names, want 1", got)
 		}

@@ -285,7 +285,7 @@ func (c *cache) hasBatch(b *store.Batch, renames *renameSources, missing *missin
 	}
 	for i := range b.Groups {
 		for _, w := range b.Groups[i].Watches {
-			c.hasOp(&store.Op{Kind: store.KindStat, Tenant: w.Tenant, Name: w.Name}, store.Hash(w.Tenant, w.Name), missing)
+			c.hasOp(&store.Op{Kind: store.OpStat, Tenant: w.Tenant, Name: w.Name}, store.Hash(w.Tenant, w.Name), missing)
 		}
 	}
 }
@@ -310,15 +310,15 @@ func (c *cache) hasOp(op *store.Op, hash uint64, missing *missingKeys) bool {
 	}
 	e, ok := c.hasName(t, op.Name, hash, missing)
 	switch {
-	case op.Kind == store.KindRename:
+	case op.Kind == store.OpRename:
 		_, hasTarget := c.hasName(t, op.Options.NewName, store.Hash(op.Tenant, op.Options.NewName), missing)
 		ok = ok && hasTarget
-	case op.Kind == store.KindQuota:
+	case op.Kind == store.OpQuota:
 		ok = c.hasQuotaData(op, t, missing) && ok
 	case e == nil:
 	case readsItem(op, e.kind):
 		_, ok = c.hasItem(c.setOf(e), op.Member, missing)
-	case op.Kind.Accepts(store.ArgFieldList) && op.Kind.NameKind() == e.kind:
+	case op.Kind.Accepts(store.ArgFieldList) && op.Kind.NameType() == e.kind:
 		ok = c.hasFieldList(op, e, missing)
 	}
 	return ok && hasID
@@ -396,7 +396,7 @@ func (c *cache) hasID(op *store.Op, hash uint64, t *tenant, missing *missingKeys
 // positives. It also returns the name's likely cache index, or noHint.
 func (c *cache) resident(op *store.Op, hash uint64) (index uint32, ok bool) {
 	usesOnlyName := op.Member == "" && !op.Kind.Accepts(store.ArgNewName|store.ArgFieldList) && !isCall(op) &&
-		op.Kind != store.KindQuota
+		op.Kind != store.OpQuota
 	if t := c.cachedTenant(op.Tenant); t != nil && usesOnlyName {
 		if index, ok = c.names.candidate(hash); ok {
 			return index, op.Options == nil || c.hasID(op, hash, t, nil)

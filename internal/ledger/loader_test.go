@@ -121,7 +121,7 @@ func (h *modelHarness) randomCommit(step int) {
 	readerFetches := 0
 	read := func() error {
 		before := h.memory.fetches
-		o := store.Op{Kind: store.KindStat, Tenant: storetest.Tenants[h.rng.IntN(4)], Name: fmt.Sprint("n", h.rng.IntN(60))}
+		o := store.Op{Kind: store.OpStat, Tenant: storetest.Tenants[h.rng.IntN(4)], Name: fmt.Sprint("n", h.rng.IntN(60))}
 		err := h.ledger.Read(h.t.Context(), h.now, []store.Op{o}, make([]store.Result, 1))
 		h.ledger.SetCacheBytes(int64(h.rng.IntN(3)) * h.opts.CacheBytes / 2)
 		readerFetches += h.memory.fetches - before
@@ -204,19 +204,19 @@ func TestAbsentKeysAreNotFetched(t *testing.T) {
 			t.Errorf("%s: got fetches of %q, want %d keys", when, got, want)
 		}
 	}
-	writes := []store.Op{op(store.KindAdd, "x", 1, withID), itemOp(store.KindAddItem, "s", "i"), itemOp(store.KindAddItem, "s", "j")}
+	writes := []store.Op{op(store.OpAdd, "x", 1, withID), itemOp(store.OpAddItem, "s", "i"), itemOp(store.OpAddItem, "s", "j")}
 	expect("new tenant", 1, writes...)
-	expect("new set", 0, itemOp(store.KindAddItem, "t", "i"), itemOp(store.KindAddItem, "t", "j"))
+	expect("new set", 0, itemOp(store.OpAddItem, "t", "i"), itemOp(store.OpAddItem, "t", "j"))
 	l.reopen()
 	expect("cold cache", 1+2+2+2, append(writes, writes...)...) // the tenant, names, generations of the ID and items
-	expect("drop", 0, op(store.KindDropTenant, "", 0))
+	expect("drop", 0, op(store.OpDropTenant, "", 0))
 	expect("new keyspace", 0, writes[1:]...)
 }
 
 // TestReadsKeepLoadedItems checks that a read of many items does not evict those that the next Apply needs.
 func TestReadsKeepLoadedItems(t *testing.T) {
 	l := newMemLedger(t, Options{CacheBytes: 1 << 20})
-	add := itemOp(store.KindAddItem, "s", "i")
+	add := itemOp(store.OpAddItem, "s", "i")
 	l.commit(add)
 	l.reopen()
 	var b store.Batch
@@ -226,7 +226,7 @@ func TestReadsKeepLoadedItems(t *testing.T) {
 	}
 	reads := make([]store.Op, 2000)
 	for i := range reads {
-		reads[i] = itemOp(store.KindHasItem, "s", fmt.Sprint(i))
+		reads[i] = itemOp(store.OpHasItem, "s", fmt.Sprint(i))
 	}
 	if err := l.Read(t.Context(), l.now, reads, make([]store.Result, len(reads))); err != nil {
 		t.Fatal(err)
@@ -243,10 +243,10 @@ func TestReadsKeepLoadedItems(t *testing.T) {
 func TestLargeReadIsLoadedInParts(t *testing.T) {
 	const n = 3 * namesPerLock
 	l := newMemLedger(t, Options{})
-	l.commit(counters(store.KindSet, n, 0)...)
+	l.commit(counters(store.OpSet, n, 0)...)
 	l.reopen()
-	ops, results := counters(store.KindGet, n, 0), make([]store.Result, n)
-	first, last := op(store.KindAdd, ops[0].Name, 1), op(store.KindAdd, ops[n-1].Name, 1)
+	ops, results := counters(store.OpGet, n, 0), make([]store.Result, n)
+	first, last := op(store.OpAdd, ops[0].Name, 1), op(store.OpAdd, ops[n-1].Name, 1)
 	l.commit(first, last)
 	commits := int64(1)
 	l.storage.onFetch = func() error {
@@ -264,7 +264,7 @@ func TestLargeReadIsLoadedInParts(t *testing.T) {
 
 func TestListStopsWhenCanceled(t *testing.T) {
 	l := newMemLedger(t, Options{})
-	l.commit(op(store.KindSet, "c", 0))
+	l.commit(op(store.OpSet, "c", 0))
 	// A counter has no items, so this page needs no fetch. A fetch checks the context too.
 	req := store.ListRequest{Target: store.ListItems, Tenant: quipu.DefaultTenant, Name: "c", Limit: 10}
 	ctx, cancel := context.WithCancel(t.Context())
@@ -278,7 +278,7 @@ func TestListStopsWhenCanceled(t *testing.T) {
 // fetches overlaps a commit that evicts the whole cache.
 func TestReadDuringCommits(t *testing.T) {
 	l := newMemLedger(t, Options{CacheBytes: 1})
-	l.commit(append(counters(store.KindSet, 10, 0), itemOp(store.KindAddItem, "s", "0"))...)
+	l.commit(append(counters(store.OpSet, 10, 0), itemOp(store.OpAddItem, "s", "0"))...)
 	l.reopen()
 	commits := int64(0)
 	var readerKeys []string
@@ -288,11 +288,11 @@ func TestReadDuringCommits(t *testing.T) {
 		if commits++; commits > 10 {
 			return errors.New("the read is starving")
 		}
-		l.commit(append(counters(store.KindAdd, 10, 1), itemOp(store.KindAddItem, "s", fmt.Sprint(commits)))...)
+		l.commit(append(counters(store.OpAdd, 10, 1), itemOp(store.OpAddItem, "s", fmt.Sprint(commits)))...)
 		l.storage.fetchedKeys = nil
 		return nil
 	}
-	ops := append(counters(store.KindGet, 10, 0), itemOp(store.KindHasItem, "s", "3"))
+	ops := append(counters(store.OpGet, 10, 0), itemOp(store.OpHasItem, "s", "3"))
 	results := make([]store.Result, len(ops))
 	if err := l.Read(t.Context(), l.now, ops, results); err != nil {
 		t.Fatal(err)
@@ -309,7 +309,7 @@ func TestReadDuringCommits(t *testing.T) {
 // TestPebbleViewsAreLive checks that a view reflects a checkpoint that was written after the fetch.
 func TestPebbleViewsAreLive(t *testing.T) {
 	tl := newTestLedger(t, pebblekv.Options{})
-	tl.exec(op(store.KindSet, "x", 1))
+	tl.exec(op(store.OpSet, "x", 1))
 	tl.checkpoint()
 	key := appendNameKey(nil, tl.cache.tenants[quipu.DefaultTenant].keyspace, "x")
 	keys, err := tl.disk.Fetch(t.Context(), [][]byte{key})
@@ -319,7 +319,7 @@ func TestPebbleViewsAreLive(t *testing.T) {
 	}
 	defer keys.Close()
 	defer part.Close()
-	tl.exec(op(store.KindSet, "x", 2))
+	tl.exec(op(store.OpSet, "x", 2))
 	tl.checkpoint()
 	value, err := keys.Value(0)
 	if s, _ := decodeNameValue(value); err != nil || s.value != 2 {
@@ -336,16 +336,16 @@ func TestPebbleViewsAreLive(t *testing.T) {
 func TestListDuringCommits(t *testing.T) {
 	const names = 20
 	l := newMemLedger(t, Options{CacheBytes: 1})
-	l.commit(counters(store.KindSet, names, 0)...)
+	l.commit(counters(store.OpSet, names, 0)...)
 	l.storage.partLength = func(int) int { return 3 }
 	commits := int64(0)
 	l.storage.onFetch = func() error {
 		// Each commit sets all counters and replaces the first name. One commit also replaces the keyspace.
 		commits++
-		ops := append(counters(store.KindSet, names, commits),
-			op(store.KindDelete, fmt.Sprint("a", commits-1), 0), op(store.KindSet, fmt.Sprint("a", commits), commits))
+		ops := append(counters(store.OpSet, names, commits),
+			op(store.OpDelete, fmt.Sprint("a", commits-1), 0), op(store.OpSet, fmt.Sprint("a", commits), commits))
 		if commits == 4 {
-			ops = slices.Insert(ops, 0, op(store.KindDropTenant, "", 0))
+			ops = slices.Insert(ops, 0, op(store.OpDropTenant, "", 0))
 		}
 		l.commit(ops...)
 		return nil
@@ -361,7 +361,7 @@ func TestListDuringCommits(t *testing.T) {
 // does while it skips the markers of deleted keys.
 func TestListSkipsDeletedKeys(t *testing.T) {
 	l := newMemLedger(t, Options{})
-	l.commit(op(store.KindSet, "z", 1))
+	l.commit(op(store.OpSet, "z", 1))
 	l.Ledger.storage = &skippingStorage{memStorage: l.storage, deleted: maxParts + 10}
 	req := store.ListRequest{Tenant: quipu.DefaultTenant, Limit: 10}
 	first, err := l.List(t.Context(), 0, req)
@@ -468,12 +468,12 @@ func TestSweepsAfterReopen(t *testing.T) {
 // expiry index that kv.WriteSet.Expired has reported.
 func TestDroppedNameBelowSweptBound(t *testing.T) {
 	l := newMemLedger(t, Options{})
-	l.commit(expiringCounters(1, 10)[0], op(store.KindDropTenant, "", 0))
+	l.commit(expiringCounters(1, 10)[0], op(store.OpDropTenant, "", 0))
 	l.now += 20
 	if ops, err := l.DueSweeps(t.Context(), l.now, 10); len(ops) > 0 || err != nil {
 		t.Fatalf("got %d sweeps (error %v), want 0", len(ops), err)
 	}
-	l.commit(op(store.KindAdd, "x", 1))
+	l.commit(op(store.OpAdd, "x", 1))
 	l.SetCacheBytes(0)
 	if due, ok := l.NextExpiry(); ok {
 		t.Errorf("got the next expiry at %d, want none", due)
@@ -485,7 +485,7 @@ func TestEvictionDuringSweep(t *testing.T) {
 	l := newMemLedger(t, Options{})
 	l.commit(expiringCounters(1, 10)[0], expiringCounters(2, 20)[1])
 	l.reopen()
-	l.commit(op(store.KindGet, "c000000", 0))
+	l.commit(op(store.OpGet, "c000000", 0))
 	if _, err := l.DueSweeps(t.Context(), l.now+10, 10); err != nil { // moves the scan past the cached name
 		t.Fatal(err)
 	}
@@ -502,9 +502,9 @@ func TestEvictionDuringSweep(t *testing.T) {
 // usable and can still evict.
 func TestFetchErrors(t *testing.T) {
 	l := newMemLedger(t, Options{})
-	l.commit(append(expiringCounters(5, 10), itemOp(store.KindAddItem, "s", "i"),
-		op(store.KindAdd, "x", 1, store.Options{ID: store.RequestID{Key: "key"}}))...)
-	ctx, has := t.Context(), itemOp(store.KindHasItem, "s", "i")
+	l.commit(append(expiringCounters(5, 10), itemOp(store.OpAddItem, "s", "i"),
+		op(store.OpAdd, "x", 1, store.Options{ID: store.RequestID{Key: "key"}}))...)
+	ctx, has := t.Context(), itemOp(store.OpHasItem, "s", "i")
 	errInjected := errors.New("injected")
 	for name, call := range map[string]func() error{
 		"New":       func() error { _, err := New(ctx, l.storage, Options{}); return err },
@@ -553,7 +553,7 @@ func TestFetchErrors(t *testing.T) {
 func TestConcurrentReaders(t *testing.T) {
 	const names = 12
 	l := newMemLedger(t, Options{CacheBytes: 500})
-	l.commit(counters(store.KindSet, names, 0)...)
+	l.commit(counters(store.OpSet, names, 0)...)
 	var (
 		wg    sync.WaitGroup
 		done  atomic.Bool
@@ -564,7 +564,7 @@ func TestConcurrentReaders(t *testing.T) {
 	for i, values := range []func() ([]int64, error){
 		func() (values []int64, err error) {
 			results := make([]store.Result, names)
-			err = l.Read(t.Context(), testStartTime, counters(store.KindGet, names, 0), results)
+			err = l.Read(t.Context(), testStartTime, counters(store.OpGet, names, 0), results)
 			for _, r := range results {
 				values = append(values, r.Value.Floor())
 			}
@@ -593,7 +593,7 @@ func TestConcurrentReaders(t *testing.T) {
 			}
 		})
 	}
-	credits, debits := counters(store.KindAdd, names, 1), counters(store.KindAdd, names, -1)
+	credits, debits := counters(store.OpAdd, names, 1), counters(store.OpAdd, names, -1)
 	for n := 0; !t.Failed() && (n < 300 || min(reads[0].Load(), reads[1].Load()) < 100); n++ {
 		l.commit(credits[rand.IntN(names)], debits[rand.IntN(names)])
 		runtime.Gosched()
@@ -603,12 +603,12 @@ func TestConcurrentReaders(t *testing.T) {
 // TestForgetIncarnation checks that a forgotten incarnation is fenced and leaves nothing in the storage.
 func TestForgetIncarnation(t *testing.T) {
 	l := newMemLedger(t, Options{})
-	l.commit(op(store.KindAdd, "x", 1))
+	l.commit(op(store.OpAdd, "x", 1))
 	l.ForgetIncarnation(testIncarnation)
 	l.ForgetIncarnation([16]byte{9})
 	for range 2 {
 		for sequence := uint64(1); sequence <= 2; sequence++ {
-			e := &Entry{Type: EntryBatch, Incarnation: testIncarnation, Sequence: sequence, Batch: batchOf(op(store.KindAdd, "x", 1))}
+			e := &Entry{Type: EntryBatch, Incarnation: testIncarnation, Sequence: sequence, Batch: batchOf(op(store.OpAdd, "x", 1))}
 			if status := l.apply(e); status != store.Fenced || len(l.Incarnations()) > 0 {
 				t.Errorf("batch %d: got status %v and %d incarnations, want %v and 0", sequence, status, len(l.Incarnations()), store.Fenced)
 			}
@@ -625,7 +625,7 @@ func TestRewindNeedsDiskLedger(t *testing.T) {
 	if _, err := l.Apply(&Entry{Type: EntryRewind, Index: index + 1, Rewind: 1000}); err == nil || l.LogTime() != l.now {
 		t.Errorf("got error %v and log time %d, want an error and %d", err, l.LogTime(), l.now)
 	}
-	l.commit(op(store.KindAdd, "x", 1))
+	l.commit(op(store.OpAdd, "x", 1))
 }
 
 // TestGenerationWraps checks that no change is lost when the generation of the change sets overflows, or returns to
@@ -633,7 +633,7 @@ func TestRewindNeedsDiskLedger(t *testing.T) {
 func TestGenerationWraps(t *testing.T) {
 	l := newMemLedger(t, Options{})
 	const names = 6
-	for i, o := range counters(store.KindAdd, names, 1) {
+	for i, o := range counters(store.OpAdd, names, 1) {
 		if i <= 1 {
 			l.checkpoint()
 			l.cache.generation, l.cache.current.generation = math.MaxUint32-2, math.MaxUint32-2
@@ -689,18 +689,18 @@ func TestWriteSetSize(t *testing.T) {
 	replace := &store.Options{Replace: true, Expiry: ttl(20), ID: store.RequestID{Key: "k"}}
 	for _, length := range []struct{ tenant, name int }{{0, 1}, {0, naming.MaxHiddenBytes}, {quipu.MaxNameBytes, 1}} {
 		for _, last := range []store.Op{
-			{Kind: store.KindSet, Value: quipu.Int(math.MinInt64), Options: replace}, {Kind: store.KindSet, Value: smallest, Options: replace},
-			{Kind: store.KindAddItem, Member: "j"}, {Kind: store.KindDelete}, {Kind: store.KindDropTenant},
+			{Kind: store.OpSet, Value: quipu.Int(math.MinInt64), Options: replace}, {Kind: store.OpSet, Value: smallest, Options: replace},
+			{Kind: store.OpAddItem, Member: "j"}, {Kind: store.OpDelete}, {Kind: store.OpDropTenant},
 		} {
 			l := newMemLedger(t, Options{})
 			var setup, ops []store.Op
 			for i := range 50 {
 				o := last
 				o.Tenant, o.Name = fmt.Sprint(strings.Repeat("t", length.tenant), i), naming.HiddenPrefix+strings.Repeat("n", length.name-1)
-				setup = append(setup, store.Op{Kind: store.KindAddItem, Tenant: o.Tenant, Name: o.Name, Member: "i"},
-					store.Op{Kind: store.KindExpire, Tenant: o.Tenant, Name: o.Name, Options: &store.Options{Expiry: ttl(10)}},
-					store.Op{Kind: store.KindAddItem, Tenant: fmt.Sprint("gap", i), Name: "s", Member: "i"}) // keeps ranges apart
-				if o.Kind == store.KindDropTenant {
+				setup = append(setup, store.Op{Kind: store.OpAddItem, Tenant: o.Tenant, Name: o.Name, Member: "i"},
+					store.Op{Kind: store.OpExpire, Tenant: o.Tenant, Name: o.Name, Options: &store.Options{Expiry: ttl(10)}},
+					store.Op{Kind: store.OpAddItem, Tenant: fmt.Sprint("gap", i), Name: "s", Member: "i"}) // keeps ranges apart
+				if o.Kind == store.OpDropTenant {
 					o.Name = ""
 				}
 				ops = append(ops, o)
@@ -722,7 +722,7 @@ func (discardStorage) Write(context.Context, *kv.WriteSet) error { return nil }
 // ledger with few names is small.
 func TestSmallCommitMemory(t *testing.T) {
 	const ledgers, maxLedgerBytes, maxCheckpointBytes = 20, 150 << 10, 10 << 10
-	add := op(store.KindAdd, strings.Repeat("x", 100), 1, store.Options{
+	add := op(store.OpAdd, strings.Repeat("x", 100), 1, store.Options{
 		ID: store.RequestID{Key: "key"}, Expiry: store.Expiry{Mode: store.ExpirySet, Ms: 1e6},
 	})
 	var all []*memLedger
@@ -737,7 +737,7 @@ func TestSmallCommitMemory(t *testing.T) {
 
 	l := all[0]
 	l.Ledger.storage = discardStorage{l.storage}
-	many := counters(store.KindAdd, 100_000, 1)
+	many := counters(store.OpAdd, 100_000, 1)
 	l.commit(many...)
 	l.apply(&Entry{Type: EntryBatch, Incarnation: testIncarnation, Sequence: l.sequence + 1, Batch: batchOf(many[len(many)-1])})
 	var start, end runtime.MemStats
@@ -755,7 +755,7 @@ func BenchmarkCommit(b *testing.B) {
 		b.Run(fmt.Sprint(adds), func(b *testing.B) {
 			l := newMemLedger(b, Options{})
 			l.Ledger.storage = discardStorage{l.storage}
-			batch := batchOf(counters(store.KindAdd, adds, 1)...)
+			batch := batchOf(counters(store.OpAdd, adds, 1)...)
 			b.ReportAllocs()
 			for b.Loop() {
 				l.commitBatch(batch)

@@ -30,21 +30,21 @@ func TestDirtyBytesEstimate(t *testing.T) {
 		return store.Options{ID: store.RequestID{Key: fmt.Sprintf("%0128d", i)}}
 	}
 	for name, makeOps := range map[string]func(i int) []store.Op{
-		"long names":  func(i int) []store.Op { return []store.Op{op(store.KindSet, fmt.Sprint(long, i), 1)} },
-		"long items":  func(i int) []store.Op { return []store.Op{itemOp(store.KindAddItem, "s", fmt.Sprint(long, i))} },
-		"request IDs": func(i int) []store.Op { return []store.Op{op(store.KindAdd, long, 1, id(i))} },
+		"long names":  func(i int) []store.Op { return []store.Op{op(store.OpSet, fmt.Sprint(long, i), 1)} },
+		"long items":  func(i int) []store.Op { return []store.Op{itemOp(store.OpAddItem, "s", fmt.Sprint(long, i))} },
+		"request IDs": func(i int) []store.Op { return []store.Op{op(store.OpAdd, long, 1, id(i))} },
 		"expiring names": func(i int) []store.Op {
-			return []store.Op{op(store.KindSet, fmt.Sprint(long, i), 1, store.Options{Expiry: store.Expiry{Mode: store.ExpirySet, Ms: 1e6}})}
+			return []store.Op{op(store.OpSet, fmt.Sprint(long, i), 1, store.Options{Expiry: store.Expiry{Mode: store.ExpirySet, Ms: 1e6}})}
 		},
 		"tenants": func(i int) []store.Op {
-			o := op(store.KindSet, "x", 1)
+			o := op(store.OpSet, "x", 1)
 			o.Tenant = fmt.Sprint(long, i)
 			return []store.Op{o}
 		},
 		"sets created and removed": func(i int) []store.Op {
-			return []store.Op{itemOp(store.KindAddItem, "s", "i"), itemOp(store.KindRemoveItem, "s", "i")}
+			return []store.Op{itemOp(store.OpAddItem, "s", "i"), itemOp(store.OpRemoveItem, "s", "i")}
 		},
-		"tenants dropped": func(i int) []store.Op { return []store.Op{op(store.KindDropTenant, "", 0)} },
+		"tenants dropped": func(i int) []store.Op { return []store.Op{op(store.OpDropTenant, "", 0)} },
 	} {
 		t.Run(name, func(t *testing.T) {
 			tl := newTestLedger(t, pebblekv.Options{})
@@ -71,7 +71,7 @@ func TestTenantEviction(t *testing.T) {
 	tl.ledgerOpts.CacheBytes = 64 << 10
 	tl.checkpointAndReopen()
 	add := func(i int) store.Op {
-		o := op(store.KindAdd, "x", 1, store.Options{ID: store.RequestID{Key: "key"}})
+		o := op(store.OpAdd, "x", 1, store.Options{ID: store.RequestID{Key: "key"}})
 		o.Tenant = fmt.Sprintf("t%05d", i)
 		return o
 	}
@@ -104,9 +104,9 @@ func TestTenantEviction(t *testing.T) {
 func TestEvictionKeepsUp(t *testing.T) {
 	const namesPerEntry, entries = 20_000, 10
 	for name, add := range map[string]func(i int) store.Op{
-		"one tenant": func(i int) store.Op { return op(store.KindAdd, fmt.Sprintf("n%06d", i), 1) },
+		"one tenant": func(i int) store.Op { return op(store.OpAdd, fmt.Sprintf("n%06d", i), 1) },
 		"one tenant per name": func(i int) store.Op {
-			o := op(store.KindAdd, "x", 1)
+			o := op(store.OpAdd, "x", 1)
 			o.Tenant = fmt.Sprintf("t%06d", i)
 			return o
 		},
@@ -138,7 +138,7 @@ func TestPreloadManyTenants(t *testing.T) {
 	tl := newTestLedger(t, pebblekv.Options{})
 	var entries [][]byte
 	for i := range 2000 {
-		add := op(store.KindAdd, "x", 1)
+		add := op(store.OpAdd, "x", 1)
 		add.Tenant = fmt.Sprintf("t%05d", i)
 		tl.exec(add)
 		entries = append(entries, AppendEntry(nil, &Entry{Type: EntryBatch, Timestamp: tl.now, Batch: batchOf(add)}))
@@ -161,11 +161,11 @@ func TestSmallerCacheFreesMemory(t *testing.T) {
 	for _, unsaved := range []int64{0, 1} {
 		l := newMemLedger(t, Options{})
 		l.commit(expiringCounters(names, 10)...)
-		l.commit(op(store.KindAdd, "x", 1))
-		l.commit(op(store.KindGet, "x", 0)) // leaves a hint with a high cache index
+		l.commit(op(store.OpAdd, "x", 1))
+		l.commit(op(store.OpGet, "x", 0)) // leaves a hint with a high cache index
 		if unsaved > 0 {
 			l.sequence++
-			l.apply(&Entry{Type: EntryBatch, Incarnation: testIncarnation, Sequence: l.sequence, Batch: batchOf(op(store.KindAdd, "x", unsaved))})
+			l.apply(&Entry{Type: EntryBatch, Incarnation: testIncarnation, Sequence: l.sequence, Batch: batchOf(op(store.OpAdd, "x", unsaved))})
 		}
 		l.SetCacheBytes(kept * entryBytes)
 		if unsaved > 0 {
@@ -175,7 +175,7 @@ func TestSmallerCacheFreesMemory(t *testing.T) {
 			t.Errorf("got memory for %d names and %d cached names, want about %d", c.entries.next, c.count, kept)
 		}
 		results := make([]store.Result, 1)
-		err := l.Read(t.Context(), l.now, []store.Op{op(store.KindGet, "x", 0)}, results)
+		err := l.Read(t.Context(), l.now, []store.Op{op(store.OpGet, "x", 0)}, results)
 		if err != nil || results[0].Value != quipu.Int(1+unsaved) {
 			t.Errorf("got %d (error %v), want %d", results[0].Value.Floor(), err, 1+unsaved)
 		}
@@ -191,10 +191,10 @@ func TestSmallerCacheFreesMemory(t *testing.T) {
 func TestSmallerCacheKeepsDroppedNamesOut(t *testing.T) {
 	const names = 1000
 	l := newMemLedger(t, Options{})
-	l.commit(counters(store.KindAdd, names, 7)...)
-	l.commit(op(store.KindDropTenant, "", 0))
+	l.commit(counters(store.OpAdd, names, 7)...)
+	l.commit(op(store.OpDropTenant, "", 0))
 	l.SetCacheBytes(names / 2 * entryBytes)
-	b := batchOf(counters(store.KindGet, names, 0)...)
+	b := batchOf(counters(store.OpGet, names, 0)...)
 	l.commitBatch(b)
 	if i := slices.IndexFunc(b.Results, func(r store.RecordResult) bool { return r.Existed }); i >= 0 {
 		t.Errorf("got %+v, want no dropped name", b.Results[i])

@@ -257,19 +257,19 @@ func (h *modelHarness) compare(l *Ledger) {
 		if h.rng.IntN(2) == 0 {
 			req.Prefix = []string{"n", "n1", "s", "x", "é", naming.HiddenPrefix + "n"}[h.rng.IntN(6)]
 		}
-		req.Kind = store.NameKind(h.rng.IntN(int(store.KindPacked) + 1))
+		req.Type = store.NameType(h.rng.IntN(int(store.TypePacked) + 1))
 		h.compareList(l, req)
 		req.Target = store.ListHiddenNames
 		h.compareList(l, req)
 		h.compareSums(l, tenant)
-		h.compareList(l, store.ListRequest{Target: store.ListHiddenNames, Tenant: tenant, Kind: store.KindPacked, Limit: 20})
+		h.compareList(l, store.ListRequest{Target: store.ListHiddenNames, Tenant: tenant, Type: store.TypePacked, Limit: 20})
 		for _, name := range storetest.Names {
 			h.compareList(l, store.ListRequest{Target: store.ListItems, Tenant: tenant, Name: name, Limit: 2})
-			h.compareList(l, store.ListRequest{Target: store.ListItems, Tenant: tenant, Name: name, Kind: store.KindHash, Limit: 2})
+			h.compareList(l, store.ListRequest{Target: store.ListItems, Tenant: tenant, Name: name, Type: store.TypeHash, Limit: 2})
 			ops := []store.Op{
-				{Kind: store.KindStat, Tenant: tenant, Name: name},
-				{Kind: store.KindHasItem, Tenant: tenant, Name: name, Member: "i2"},
-				{Kind: store.KindGetField, Tenant: tenant, Name: name, Member: "i2"},
+				{Kind: store.OpStat, Tenant: tenant, Name: name},
+				{Kind: store.OpHasItem, Tenant: tenant, Name: name, Member: "i2"},
+				{Kind: store.OpGetField, Tenant: tenant, Name: name, Member: "i2"},
 			}
 			got, want := make([]store.Result, len(ops)), make([]store.Result, len(ops))
 			h.model.Read(h.now, ops, want)
@@ -297,9 +297,9 @@ func (h *modelHarness) compare(l *Ledger) {
 func (h *modelHarness) compareSums(l *Ledger, tenant string) {
 	h.t.Helper()
 	for _, target := range []store.ListTarget{store.ListNames, store.ListHiddenNames} {
-		names := store.ListRequest{Target: target, Tenant: tenant, Kind: store.KindSums, Limit: 1000}
+		names := store.ListRequest{Target: target, Tenant: tenant, Type: store.TypeSums, Limit: 1000}
 		for _, e := range h.model.List(names).Entries {
-			h.compareList(l, store.ListRequest{Target: store.ListItems, Tenant: tenant, Name: e.Name, Kind: e.Kind, Limit: 2})
+			h.compareList(l, store.ListRequest{Target: store.ListItems, Tenant: tenant, Name: e.Name, Type: e.Type, Limit: 2})
 		}
 	}
 }
@@ -396,7 +396,7 @@ func TestAgainstModel(t *testing.T) {
 func TestDropAllIsRemovalInEveryTenant(t *testing.T) {
 	ifAbsent := func(tenant string, revision uint64) store.Op {
 		opts := &store.Options{If: store.Precondition{Kind: store.IfAbsent, Revision: revision}}
-		return store.Op{Kind: store.KindSet, Tenant: tenant, Name: "x", Options: opts}
+		return store.Op{Kind: store.OpSet, Tenant: tenant, Name: "x", Options: opts}
 	}
 	steps := []struct {
 		op   store.Op
@@ -404,8 +404,8 @@ func TestDropAllIsRemovalInEveryTenant(t *testing.T) {
 	}{
 		{ifAbsent("rolled-back", 0), quipu.CodeAborted},
 		{ifAbsent("rolled-back", 0), quipu.CodePrecondition},
-		{store.Op{Kind: store.KindDropAll}, quipu.CodeOK}, // operation 3
-		{store.Op{Kind: store.KindSet, Tenant: "later", Name: "y"}, quipu.CodeOK},
+		{store.Op{Kind: store.OpDropAll}, quipu.CodeOK}, // operation 3
+		{store.Op{Kind: store.OpSet, Tenant: "later", Name: "y"}, quipu.CodeOK},
 		{ifAbsent("rolled-back", 2), quipu.CodePrecondition},
 		{ifAbsent("later", 2), quipu.CodePrecondition},
 		{ifAbsent("unused", 2), quipu.CodePrecondition},

@@ -19,8 +19,8 @@ type nameState struct {
 	revision uint64
 	expireAt int64          // log time, or 0 for no expiry
 	set      uint64         // set ID, or 0 for a name without members
-	packed   string         // the value of a store.KindPacked
-	kind     store.NameKind // KindNone: the name is known to be absent
+	packed   string         // the value of a store.TypePacked
+	kind     store.NameType // TypeNone: the name is known to be absent
 }
 
 func (s *nameState) decimal() quipu.Decimal {
@@ -41,7 +41,7 @@ type cacheEntry struct {
 	owner      uint32 // index in nameCache.owners
 	extra      uint32 // index in nameCache.extras plus 1, or 0 for none
 	longName   uint32 // index in nameCache.longNames plus 1, or 0 if the name is inline
-	kind       store.NameKind
+	kind       store.NameType
 	flags      entryFlags
 	nameLen    uint16
 	inlineName [inlineNameBytes]byte
@@ -294,9 +294,9 @@ func (c *nameCache) setValue(e *cacheEntry, value quipu.Decimal) {
 	}
 }
 
-// countIfExists returns 0 for KindNone and 1 otherwise.
-func countIfExists(k store.NameKind) int64 {
-	if k == store.KindNone {
+// countIfExists returns 0 for TypeNone and 1 otherwise.
+func countIfExists(k store.NameType) int64 {
+	if k == store.TypeNone {
 		return 0
 	}
 	return 1

@@ -14,12 +14,12 @@ func TestMaxNamesWithUnsweptNames(t *testing.T) {
 	for _, reopen := range []bool{false, true} {
 		tl := newTestLedger(t, pebblekv.Options{})
 		ttl := store.Options{Expiry: store.Expiry{Mode: store.ExpirySet, Ms: 10}}
-		tl.exec(op(store.KindAdd, "a", 1, ttl), op(store.KindAdd, "b", 1, ttl))
+		tl.exec(op(store.OpAdd, "a", 1, ttl), op(store.OpAdd, "b", 1, ttl))
 		tl.advanceClock(10)
 		if reopen {
 			tl.checkpointAndReopen()
 		}
-		b := batchOf(op(store.KindAdd, "c", 1), op(store.KindAdd, "a", 1), op(store.KindSweep, "b", 0), op(store.KindAdd, "c", 1))
+		b := batchOf(op(store.OpAdd, "c", 1), op(store.OpAdd, "a", 1), op(store.OpSweep, "b", 0), op(store.OpAdd, "c", 1))
 		b.MaxNames = func(string) int64 { return 2 }
 		tl.apply(&Entry{Type: EntryBatch, Incarnation: testIncarnation, Sequence: tl.sequence + 1, Batch: b})
 		for i, want := range []quipu.Code{quipu.CodeTooManyNames, quipu.CodeOK, quipu.CodeOK, quipu.CodeOK} {

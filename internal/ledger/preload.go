@@ -42,7 +42,7 @@ func (l *DiskLedger) Preload(entries [][]byte) error {
 	var tenants []store.Op
 	for _, missing := range missingTenants {
 		for _, name := range slices.Sorted(maps.Keys(missing)) {
-			tenants = append(tenants, store.Op{Kind: store.KindStat, Tenant: name}) // no name, so only the tenant is loaded
+			tenants = append(tenants, store.Op{Kind: store.OpStat, Tenant: name}) // no name, so only the tenant is loaded
 		}
 	}
 	cachedTenants := len(l.cache.tenants)
@@ -99,7 +99,7 @@ func forEachOp(entries [][]byte, do func(op *store.Op, hash uint64)) error {
 			switch r := &e.Batch.Records[i]; {
 			case isCall(&r.Op):
 				write.expand(&r.Op, func(op *store.Op) { do(op, store.Hash(op.Tenant, op.Name)) })
-			case r.Op.Kind == store.KindQuota:
+			case r.Op.Kind == store.OpQuota:
 				expandQuota(&r.Op, do)
 			case r.Op.Name != "":
 				do(&r.Op, r.Hash)

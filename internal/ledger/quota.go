@@ -8,10 +8,10 @@ import (
 	"github.com/quipudb/quipu/internal/store"
 )
 
-// This file loads and applies store.KindQuota. Package quotarules decides what it does.
+// This file loads and applies store.OpQuota. Package quotarules decides what it does.
 
 func zoneRead(tenant string) (op store.Op, hash uint64) {
-	op = store.Op{Kind: store.KindGetField, Tenant: tenant, Name: naming.CalendarHash, Member: naming.ZoneField}
+	op = store.Op{Kind: store.OpGetField, Tenant: tenant, Name: naming.CalendarHash, Member: naming.ZoneField}
 	return op, store.Hash(tenant, op.Name)
 }
 
@@ -53,7 +53,7 @@ func (sm *machine) writePacked(tenant string, w *quotarules.Write) {
 
 	hash := store.Hash(tenant, w.Name)
 	v := sm.prepareWrite(&store.Op{Tenant: tenant, Name: w.Name}, hash, sm.lookup(tenant, w.Name, hash))
-	if v.exists && (w.Value == "" || v.kind != store.KindPacked) {
+	if v.exists && (w.Value == "" || v.kind != store.TypePacked) {
 		sm.removeName(v.tenant, v.index)
 		v.exists = false
 	}
@@ -66,12 +66,12 @@ func (sm *machine) writePacked(tenant string, w *quotarules.Write) {
 		c.current.bytes -= int64(len(v.packed))
 	}
 	if !v.exists {
-		sm.createName(v.tenant, v.index, store.KindPacked)
+		sm.createName(v.tenant, v.index, store.TypePacked)
 	}
 	e := c.markDirty(v.index)
 	c.setExpiry(v.index, w.ExpireAtMs)
 	c.names.setState(e, nameState{
-		kind: store.KindPacked, packed: w.Value, revision: sm.meta.opNumber, expireAt: w.ExpireAtMs,
+		kind: store.TypePacked, packed: w.Value, revision: sm.meta.opNumber, expireAt: w.ExpireAtMs,
 	})
 }
 
@@ -101,12 +101,12 @@ func (p *quotaProbe) Get(name string) (value string, exists bool) {
 		return "", false
 	}
 	s := p.cache.names.state(e)
-	return s.packed, s.kind != store.KindNone && !p.cache.meta.isExpired(s.expireAt)
+	return s.packed, s.kind != store.TypeNone && !p.cache.meta.isExpired(s.expireAt)
 }
 
 // expandQuota calls do with a read of each name that a quota request would use in an empty tenant.
 func expandQuota(op *store.Op, do func(read *store.Op, hash uint64)) {
-	read := store.Op{Kind: store.KindGetPacked, Tenant: op.Tenant}
+	read := store.Op{Kind: store.OpGetPacked, Tenant: op.Tenant}
 	visit := func(name string) {
 		read.Name = name
 		do(&read, store.Hash(op.Tenant, name))

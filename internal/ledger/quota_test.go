@@ -80,7 +80,7 @@ func TestColdQuotasAreLoaded(t *testing.T) {
 			quotarules.Consume: "", quotarules.Reserve: "new", quotarules.Settle: "open",
 		} {
 			l := newMemLedger(t, Options{})
-			l.commit(op(store.KindSet, "stays uncached", 1), quotaOp(quotarules.Reserve, "open", l.now))
+			l.commit(op(store.OpSet, "stays uncached", 1), quotaOp(quotarules.Reserve, "open", l.now))
 			l.reopen()
 			l.storage.ledger = nil // count the reads of Apply instead
 			l.now += idle.Milliseconds()
@@ -96,7 +96,7 @@ func TestColdQuotasAreLoaded(t *testing.T) {
 func TestPreloadCachesQuotas(t *testing.T) {
 	l := newTestLedger(t, pebblekv.Options{})
 	consume := quotaOp(quotarules.Consume, "", l.now)
-	l.exec(op(store.KindSet, "stays uncached", 1), consume)
+	l.exec(op(store.OpSet, "stays uncached", 1), consume)
 	l.checkpointAndReopen()
 	zone, _ := zoneRead(quipu.DefaultTenant) // Preload leaves it to Apply, because a tenant has only one
 	l.load(zone)

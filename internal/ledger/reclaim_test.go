@@ -102,13 +102,13 @@ func (tl *testLedger) execLong(kind store.Kind, prefix string, from, to int) {
 func TestReclaimInLargeState(t *testing.T) {
 	const names = 50_000
 	tl := newCompactingLedger(t, pebblekv.Options{TableBytes: 1 << 20})
-	tl.execLong(store.KindSet, "name", 0, names)
+	tl.execLong(store.OpSet, "name", 0, names)
 	tl.checkpoint()
 	if size := tl.disk.Metrics().Table.Local.LiveSize; size < 8<<20 {
 		t.Fatalf("test setup: the state has only %d bytes", size)
 	}
 
-	tl.execLong(store.KindDelete, "name", 0, 1)
+	tl.execLong(store.OpDelete, "name", 0, 1)
 	if tl.reclaimRound(false) {
 		t.Error("one deletion caused a checkpoint or a compaction")
 	}
@@ -121,17 +121,17 @@ func TestReclaimInLargeState(t *testing.T) {
 		t.Errorf("after an exhaustive round: got the deleted name %d times", n)
 	}
 
-	tl.execLong(store.KindDelete, "name", 1, names/5)
+	tl.execLong(store.OpDelete, "name", 1, names/5)
 	tl.reclaimRound(false)
 	if got, want := tl.onDisk("name0"), names-names/5; got != want {
 		t.Errorf("after deleting a fifth: got %d names on disk, want %d", got, want)
 	}
 
 	// A tenant and a set are each removed by a range deletion.
-	for _, remove := range []store.Op{{Kind: store.KindDropTenant, Tenant: "shop"}, op(store.KindDelete, "set", 0)} {
+	for _, remove := range []store.Op{{Kind: store.OpDropTenant, Tenant: "shop"}, op(store.OpDelete, "set", 0)} {
 		var ops []store.Op
 		for i := range names / 5 {
-			ops = append(ops, store.Op{Kind: store.KindAddItem, Tenant: remove.Tenant, Name: "set", Member: longName("item", i)})
+			ops = append(ops, store.Op{Kind: store.OpAddItem, Tenant: remove.Tenant, Name: "set", Member: longName("item", i)})
 		}
 		tl.exec(ops...)
 		tl.checkpoint()
@@ -162,13 +162,13 @@ func TestReclaimOnNearlyFullDisk(t *testing.T) {
 	var free atomic.Uint64
 	tl := newTestLedger(t, pebblekv.Options{TableBytes: 100 << 10})
 	tl.opts.FS, tl.opts.DisableCompactions = freeSpaceFS{tl.opts.FS, &free}, false
-	tl.execLong(store.KindSet, "name", 0, names)
+	tl.execLong(store.OpSet, "name", 0, names)
 	tl.checkpointAndReopen()
 	size := tl.disk.Metrics().Table.Local.LiveSize
 	free.Store(size / 2)
 
 	// The table of this checkpoint spans all names, so its compaction rewrites the whole state.
-	tl.execLong(store.KindDelete, "name", 0, 1)
+	tl.execLong(store.OpDelete, "name", 0, 1)
 	tl.checkpoint()
 	var err error
 	poll.Until(t, "Reclaim to finish", func() (done bool) {
@@ -188,7 +188,7 @@ func TestReclaimOnNearlyFullDisk(t *testing.T) {
 
 	// Removing most of the state needs little space.
 	free.Store(size / 2)
-	tl.exec(op(store.KindDropTenant, "", 0))
+	tl.exec(op(store.OpDropTenant, "", 0))
 	tl.reclaimRound(false)
 	if n := tl.onDisk("name0"); n > 0 {
 		t.Errorf("after dropping the tenant: got %d names on disk", n)
@@ -200,12 +200,12 @@ func TestReclaimEnds(t *testing.T) {
 	tl := newCompactingLedger(t, pebblekv.Options{})
 	tl.exec(expiringCounters(100, 1000)...)
 	tl.checkpoint()
-	tl.exec(op(store.KindDropAll, "", 0))
+	tl.exec(op(store.OpDropAll, "", 0))
 	if !tl.reclaimRound(false) || tl.onDisk("c0000") > 0 {
 		t.Fatal("the dropped names were not reclaimed")
 	}
 	for _, checkpoint := range []func(){tl.checkpoint, tl.checkpointAndReopen, tl.checkpoint} {
-		tl.exec(op(store.KindAdd, "live", 1))
+		tl.exec(op(store.OpAdd, "live", 1))
 		checkpoint()
 		if tl.reclaimRound(true) {
 			t.Fatal("a round without garbage wrote files")
@@ -217,8 +217,8 @@ func TestReclaimEnds(t *testing.T) {
 // They contain deleted names too.
 func TestReclaimTombstones(t *testing.T) {
 	tl := newTestLedger(t, pebblekv.Options{TableBytes: 1 << 20})
-	tl.execLong(store.KindSet, "name", 0, 100)
-	tl.execLong(store.KindDelete, "name", 0, 1)
+	tl.execLong(store.OpSet, "name", 0, 100)
+	tl.execLong(store.OpDelete, "name", 0, 1)
 	tl.opts.DisableCompactions = false
 	tl.checkpointAndReopen() // the first table goes to the lowest level
 	if n := tl.onDisk(longName("name", 0)); n != 1 {
@@ -235,7 +235,7 @@ func TestReclaimTombstones(t *testing.T) {
 func TestExpiredIDsLeaveDisk(t *testing.T) {
 	tl := newCompactingLedger(t, pebblekv.Options{TableBytes: 1 << 20})
 	withID := func(name string, id store.RequestID) store.Op {
-		return op(store.KindAdd, name, 1, store.Options{ID: id})
+		return op(store.OpAdd, name, 1, store.Options{ID: id})
 	}
 	newUUID := func() store.RequestID {
 		return store.NewIDSource(func() time.Time { return time.UnixMilli(tl.now) }).Next()
@@ -252,7 +252,7 @@ func TestExpiredIDsLeaveDisk(t *testing.T) {
 	}
 	const longRetentionMs = 10 * testRetentionMs // much longer than a window
 	tl.apply(&Entry{Type: EntrySettings, Settings: Settings{RetentionMs: longRetentionMs}})
-	tl.exec(withID("secret", newUUID()), withID("secret", store.RequestID{Key: "key"}), op(store.KindDropTenant, "", 0))
+	tl.exec(withID("secret", newUUID()), withID("secret", store.RequestID{Key: "key"}), op(store.OpDropTenant, "", 0))
 	tl.advanceClock(longRetentionMs / 2)
 	retained := withID("live", newUUID()) // shares a file with the first ID
 	tl.exec(retained)
@@ -342,7 +342,7 @@ func TestExportAgainstModel(t *testing.T) {
 func TestExportOmitsExpiredNames(t *testing.T) {
 	tl := newCompactingLedger(t, pebblekv.Options{})
 	tl.exec(expiringCounters(3, 10)...)
-	seen := tl.exec(op(store.KindSet, "live", 7, store.Options{Expiry: store.Expiry{Mode: store.ExpirySet, Ms: 11}})).Revision
+	seen := tl.exec(op(store.OpSet, "live", 7, store.Options{Expiry: store.Expiry{Mode: store.ExpirySet, Ms: 11}})).Revision
 	tl.advanceClock(10)
 	tl.checkpoint()
 	tl.opts.FS = exportAndImport(t, tl.DiskLedger, tl.opts.FS)
@@ -352,10 +352,10 @@ func TestExportOmitsExpiredNames(t *testing.T) {
 		t.Errorf("got the next expiry at %d, want %d", due, tl.now+1)
 	}
 	unchanged := store.Options{If: store.Precondition{Kind: store.IfAbsent, Revision: seen}}
-	if r := tl.exec(op(store.KindSet, "c000000", 1, unchanged)); r.Code != quipu.CodePrecondition {
+	if r := tl.exec(op(store.OpSet, "c000000", 1, unchanged)); r.Code != quipu.CodePrecondition {
 		t.Errorf("write if nothing was removed: got %+v, want a failed precondition", r)
 	}
-	if r := tl.exec(op(store.KindDropAll, "", 0)); r.Old != quipu.Int(1) {
+	if r := tl.exec(op(store.OpDropAll, "", 0)); r.Old != quipu.Int(1) {
 		t.Errorf("got %d names, want 1", r.Old.Floor())
 	}
 }
@@ -377,7 +377,7 @@ func TestReclaimDuringWrites(t *testing.T) {
 		done <- err
 	}()
 	for n := int64(1); ; n++ {
-		tl.exec(op(store.KindAdd, "a", 1), op(store.KindDelete, fmt.Sprint("b", n-1), 0), op(store.KindSet, fmt.Sprint("b", n), 1))
+		tl.exec(op(store.OpAdd, "a", 1), op(store.OpDelete, fmt.Sprint("b", n-1), 0), op(store.OpSet, fmt.Sprint("b", n), 1))
 		tl.checkpoint()
 		checkpoints.Add(1)
 		select {

@@ -18,7 +18,7 @@ func (sm *machine) rename(op *store.Op, source nameView, res *store.Result) {
 		return
 	}
 	t, target := source.tenant, sm.lookupTarget(op)
-	if target.entry.kind != store.KindNone { // it may have expired
+	if target.entry.kind != store.TypeNone { // it may have expired
 		sm.removeName(t, target.index)
 	}
 	sm.unlinkName(t, source.index)
@@ -45,7 +45,7 @@ const maxRenameSources = 8
 
 // add records op if it is a rename.
 func (r *renameSources) add(op *store.Op) {
-	if op.Kind != store.KindRename {
+	if op.Kind != store.OpRename {
 		return
 	}
 	if *r == nil {

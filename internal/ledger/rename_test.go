@@ -16,7 +16,7 @@ import (
 func TestLoadBatchesFollowsRenames(t *testing.T) {
 	for renames, wantMisses := range map[int]uint64{1: 0, maxRenameSources: 0, maxRenameSources + 1: 1} {
 		l := newMemLedger(t, Options{})
-		add := itemOp(store.KindAddField, "n0", "f")
+		add := itemOp(store.OpAddField, "n0", "f")
 		add.Value = quipu.Int(5)
 		l.commit(add)
 		l.reopen()
@@ -47,7 +47,7 @@ func TestReadAheadAfterRenames(t *testing.T) {
 			}
 			ops = append(ops, renameOp(name, "target"))
 			for i := range fields {
-				add := itemOp(store.KindAddField, name, fmt.Sprint(i))
+				add := itemOp(store.OpAddField, name, fmt.Sprint(i))
 				add.Value = quipu.Int(5)
 				setup = append(setup, add)
 				add.Name = "target"
@@ -80,7 +80,7 @@ func TestReadAheadAfterRenames(t *testing.T) {
 				fields, evaluateFetches, cl.memory.fetches, maxFetches)
 		}
 		for i := range ops {
-			if got := e.Batch.Results[i].Value.Floor(); ops[i].Kind == store.KindAddField && got != 10 {
+			if got := e.Batch.Results[i].Value.Floor(); ops[i].Kind == store.OpAddField && got != 10 {
 				t.Fatalf("%d fields: operation %d: got %d, want 10", fields, i, got)
 			}
 		}
@@ -91,20 +91,20 @@ func TestReadAheadAfterRenames(t *testing.T) {
 func TestRenameOfExpiredNames(t *testing.T) {
 	tl := newTestLedger(t, pebblekv.Options{})
 	ttl := store.Options{Expiry: store.Expiry{Mode: store.ExpirySet, Ms: 10}}
-	tl.exec(op(store.KindSet, "expired", 1, ttl), op(store.KindSet, "source", 2),
-		itemOp(store.KindAddField, "target", "f"), op(store.KindExpire, "target", 0, ttl))
+	tl.exec(op(store.OpSet, "expired", 1, ttl), op(store.OpSet, "source", 2),
+		itemOp(store.OpAddField, "target", "f"), op(store.OpExpire, "target", 0, ttl))
 	tl.checkpointAndReopen()
 	tl.advanceClock(10)
 
 	var moved []bool
 	for _, source := range []string{"expired", "source"} {
-		rename := op(store.KindRename, source, 0, store.Options{If: store.Precondition{Kind: store.IfItemAbsent}})
+		rename := op(store.OpRename, source, 0, store.Options{If: store.Precondition{Kind: store.IfItemAbsent}})
 		rename.Options.NewName = "target"
 		moved = append(moved, tl.exec(rename).Changed)
 	}
 	tl.checkpointAndReopen()
 	size, err := tl.Size(t.Context(), quipu.DefaultTenant)
-	got := tl.read(op(store.KindGet, "target", 0))
+	got := tl.read(op(store.OpGet, "target", 0))
 	if err != nil || !slices.Equal(moved, []bool{false, true}) || got.Value != quipu.Int(2) || size != 1 {
 		t.Errorf("got moves %v, %+v and %d names (error %v), want only the second move, the value 2 and 1 name", moved, got, size, err)
 	}

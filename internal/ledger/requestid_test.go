@@ -21,7 +21,7 @@ func addWithUUID(rng *rand.Rand, name string, time int64) store.Op {
 	var b [16]byte
 	binary.BigEndian.PutUint64(b[:], uint64(time)<<16|7<<12|rng.Uint64()&0xfff) // timestamp, version 7
 	binary.BigEndian.PutUint64(b[8:], 2<<62|rng.Uint64()>>2)                    // variant 2
-	return op(store.KindAdd, name, 1, store.Options{ID: store.RequestID{Key: string(b[:]), IsUUIDv7: true}})
+	return op(store.OpAdd, name, 1, store.Options{ID: store.RequestID{Key: string(b[:]), IsUUIDv7: true}})
 }
 
 // TestNewIDsAvoidDisk checks that new request IDs rarely cause a disk read, even if one client's clock
@@ -30,7 +30,7 @@ func TestNewIDsAvoidDisk(t *testing.T) {
 	tl := newTestLedger(t, pebblekv.Options{TableBytes: 32 << 10})
 	rng := rand.New(rand.NewPCG(1, 2))
 	const clockSkewMs = 4_000 // several checkpoints ahead, but within the max clock skew
-	tl.exec(op(store.KindSet, "x", 0))
+	tl.exec(op(store.OpSet, "x", 0))
 	var sent []store.Op
 	for round := range 8 {
 		for range 20 {
@@ -52,7 +52,7 @@ func TestNewIDsAvoidDisk(t *testing.T) {
 		if round == 4 {
 			tl.checkpointAndReopen()
 			tl.advanceClock(1 << 16) // the IDs of about one minute have no filter after a restart
-			tl.exec(op(store.KindAdd, "x", 0))
+			tl.exec(op(store.OpAdd, "x", 0))
 		}
 	}
 	if misses := tl.Stats().ApplyCacheMisses; misses > 30 {
@@ -76,7 +76,7 @@ func TestPurgeExpiredIDs(t *testing.T) {
 	tl := newTestLedger(t, pebblekv.Options{})
 	rng := rand.New(rand.NewPCG(1, 2))
 	withUUID := addWithUUID(rng, "x", tl.now)
-	opaque := op(store.KindAdd, "x", 1, store.Options{ID: store.RequestID{Key: "key"}})
+	opaque := op(store.OpAdd, "x", 1, store.Options{ID: store.RequestID{Key: "key"}})
 	tl.exec(withUUID, opaque)
 	tl.checkpointAndReopen()
 
@@ -117,7 +117,7 @@ func TestPurgeExpiredIDs(t *testing.T) {
 // fail if the results remained.
 func TestEndedIncarnation(t *testing.T) {
 	tl := newTestLedger(t, pebblekv.Options{})
-	tl.exec(op(store.KindAdd, "x", 1))
+	tl.exec(op(store.OpAdd, "x", 1))
 	tl.checkpointAndReopen()
 	for i := range byte(3) {
 		tl.apply(&Entry{Type: EntryBegin, Incarnation: [16]byte{2, i}, Node: "n"})
@@ -134,11 +134,11 @@ func TestEndedIncarnation(t *testing.T) {
 func TestCachedResultsSurviveRestart(t *testing.T) {
 	tl := newTestLedger(t, pebblekv.Options{})
 	withTTL := store.Options{Expiry: store.Expiry{Mode: store.ExpirySet, Ms: 1e6}}
-	tl.exec(op(store.KindSet, "x", math.MaxInt64-2), op(store.KindSet, "y", 5, withTTL))
+	tl.exec(op(store.OpSet, "x", math.MaxInt64-2), op(store.OpSet, "y", 5, withTTL))
 	b := new(store.Batch)
 	b.Reset()
-	for _, o := range []store.Op{op(store.KindAdd, "x", 2), op(store.KindAdd, "x", 1), op(store.KindAdd, "x", -7),
-		op(store.KindAdd, "y", 1), itemOp(store.KindAddItem, "y", "i"), op(store.KindDelete, "y", 0), op(store.KindReset, "z", 0)} {
+	for _, o := range []store.Op{op(store.OpAdd, "x", 2), op(store.OpAdd, "x", 1), op(store.OpAdd, "x", -7),
+		op(store.OpAdd, "y", 1), itemOp(store.OpAddItem, "y", "i"), op(store.OpDelete, "y", 0), op(store.OpReset, "z", 0)} {
 		b.Add(&o, store.Hash(o.Tenant, o.Name), true /* coalesce */)
 	}
 	tl.sequence++

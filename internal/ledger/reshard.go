@@ -60,7 +60,7 @@ var ErrClockAhead = errors.New("log time is ahead of this machine's clock")
 
 const maxClockLead = time.Minute
 
-// dropAllTenant has no names, but holds the request IDs of KindDropAll. Every shard applies that
+// dropAllTenant has no names, but holds the request IDs of OpDropAll. Every shard applies that
 // operation, so every target needs those IDs. Otherwise a retry would drop the newer data too.
 const (
 	dropAllTenant   = ""

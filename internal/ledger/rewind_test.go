@@ -17,10 +17,10 @@ func TestRewind(t *testing.T) {
 	addWithUUID := func(ms int64) store.Op {
 		var b [16]byte
 		binary.BigEndian.PutUint64(b[:], uint64(ms)<<16|7<<12)
-		return op(store.KindAdd, "c", 1, store.Options{ID: store.RequestID{Key: string(b[:]), IsUUIDv7: true}})
+		return op(store.OpAdd, "c", 1, store.Options{ID: store.RequestID{Key: string(b[:]), IsUUIDv7: true}})
 	}
 	addWithTTL := func(name string, ms int64) store.Op {
-		return op(store.KindAdd, name, 1, store.Options{Expiry: store.Expiry{Mode: store.ExpirySet, Ms: ms}})
+		return op(store.OpAdd, name, 1, store.Options{Expiry: store.Expiry{Mode: store.ExpirySet, Ms: ms}})
 	}
 	for checkpoints := range 1 << 3 { // each bit enables one checkpoint
 		t.Run(fmt.Sprintf("checkpoints=%03b", checkpoints), func(t *testing.T) {
@@ -37,7 +37,7 @@ func TestRewind(t *testing.T) {
 				}
 			}
 			old, postdated, ahead := addWithUUID(testStartTime), addWithUUID(testStartTime+4000), addWithUUID(testStartTime+jump)
-			key := op(store.KindAdd, "c", 1, store.Options{ID: store.RequestID{Key: "key"}})
+			key := op(store.OpAdd, "c", 1, store.Options{ID: store.RequestID{Key: "key"}})
 			l.exec(old, postdated, addWithTTL("expired", jump/2), addWithTTL("live", 2*jump))
 			checkpoint(0)
 			l.advanceClock(jump)
@@ -52,7 +52,7 @@ func TestRewind(t *testing.T) {
 			if got := l.LogTime(); got != testStartTime+1000 {
 				t.Fatalf("got log time %d, want %d", got, testStartTime+1000)
 			}
-			if l.read(op(store.KindGet, "expired", 0)).Existed || !l.read(op(store.KindGet, "live", 0)).Existed {
+			if l.read(op(store.OpGet, "expired", 0)).Existed || !l.read(op(store.OpGet, "live", 0)).Existed {
 				t.Error("the expired name exists, or the live name does not")
 			}
 			expect("forgotten UUIDv7", old, quipu.CodeIDExpired, false)

@@ -13,7 +13,7 @@ import (
 // addCell appends to dst the value of a field after an add to one cell. stored is the old value, or nil
 // for a new field. ok is false if the add would overflow.
 func addCell(dst, stored []byte, add store.Cell) (value []byte, ok bool, err error) {
-	sum, cells, err := decodeItemValue(store.KindSums, stored)
+	sum, cells, err := decodeItemValue(store.TypeSums, stored)
 	if err != nil {
 		return nil, false, err
 	}

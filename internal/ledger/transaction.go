@@ -201,7 +201,7 @@ func (tx *transaction) aborted(op *store.Op) store.Result {
 
 // List implements store.Tx.
 func (tx *transaction) List(req store.ListRequest) (page store.ListPage, err error) {
-	if req.Target != store.ListItems || !tx.allows(&store.Op{Kind: store.KindStat, Tenant: req.Tenant, Name: req.Name}) {
+	if req.Target != store.ListItems || !tx.allows(&store.Op{Kind: store.OpStat, Tenant: req.Tenant, Name: req.Name}) {
 		return page, quipu.Invalid("list", "must select the items or fields of a name in the call's tenant")
 	}
 	if tx.failure == quipu.CodeOK {

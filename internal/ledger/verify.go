@@ -158,7 +158,7 @@ func (v *verifier) checkTenant(ctx context.Context, tenantName string, t tenantS
 		switch {
 		case naming.IsHidden(name):
 			r.HiddenNames++
-		case s.kind == store.KindItems:
+		case s.kind == store.TypeSet:
 			r.Sets++
 			r.Items += s.value
 		case hasFields(s.kind):
@@ -220,7 +220,7 @@ func (v *verifier) countItems(keyspace uint64, s *nameState) (n int64, err error
 	err = v.disk.Scan(setKey{keyspace, s.set}.itemsFrom(""), func(_, value []byte) error {
 		n++
 		number, cells, err := decodeItemValue(s.kind, scannedValue(value))
-		if err != nil || s.kind != store.KindSums {
+		if err != nil || s.kind != store.TypeSums {
 			return err
 		}
 		return checkCells(number, cells)

@@ -22,7 +22,7 @@ func TestNextVersion(t *testing.T) {
 		return required(o)
 	}
 
-	old, next := op(store.KindAdd, "old", 1), op(store.KindAdd, "next", 1)
+	old, next := op(store.OpAdd, "old", 1), op(store.OpAdd, "next", 1)
 	cl := newCallLedger(t, procedures{"next": incrementThen(func(tx store.Tx) string { do(tx, next); return "" })})
 	var gate VersionGate
 	if err := gate.Check([]store.Op{old, next}, cl.Version); !errors.Is(err, quipu.ErrNotReady) || !gate.Allows([]store.Op{old}) {
@@ -36,7 +36,7 @@ func TestNextVersion(t *testing.T) {
 			t.Errorf("after the upgrade: %v", err)
 		}
 	}
-	if r := cl.expect("ok, ok", callOp("next"), op(store.KindGet, "n", 0)); r[1].Value != quipu.Int(1) {
+	if r := cl.expect("ok, ok", callOp("next"), op(store.OpGet, "n", 0)); r[1].Value != quipu.Int(1) {
 		t.Errorf("got the value %v, want 1, because the rejected call must have no effect", r[1].Value)
 	}
 

@@ -78,12 +78,12 @@ func (c *Calendar) ErasureOp() store.Op {
 
 // GetOp returns the operation that reads a field of naming.CalendarHash.
 func (c *Calendar) GetOp(field string) store.Op {
-	return calendarOp(store.KindGetField, c.Tenant, field, 0)
+	return calendarOp(store.OpGetField, c.Tenant, field, 0)
 }
 
 // SetOp returns the operation that sets a field of naming.CalendarHash. It must be committed with a watch.
 func (c *Calendar) SetOp(field string, value int64) store.Op {
-	return calendarOp(store.KindSetField, c.Tenant, field, value)
+	return calendarOp(store.OpSetField, c.Tenant, field, value)
 }
 
 func calendarOp(kind store.Kind, tenant, field string, value int64) store.Op {
@@ -95,7 +95,7 @@ var errOldFormat = &quipu.Error{Code: quipu.CodeWrongKind, Message: "the tenant'
 
 // ReadCalendar returns a tenant's calendar. It writes nothing.
 func ReadCalendar(ctx context.Context, r store.Reader, cfg *Config, tenant string) (*Calendar, error) {
-	get := func(field string) store.Op { return calendarOp(store.KindGetField, tenant, field, 0) }
+	get := func(field string) store.Op { return calendarOp(store.OpGetField, tenant, field, 0) }
 	results, err := ReadAll(ctx, r, get(naming.ZoneField), get(closedField), get(erasuresField))
 	if errors.Is(err, quipu.ErrWrongKind) {
 		return nil, errOldFormat
@@ -127,7 +127,7 @@ func storedZone(ctx context.Context, r store.Reader, tenant string, hash int64) 
 	}
 	var name string
 	req := store.ListRequest{
-		Target: store.ListItems, Kind: store.KindHash, Tenant: tenant,
+		Target: store.ListItems, Type: store.TypeHash, Tenant: tenant,
 		Name: naming.CalendarHash, Prefix: naming.ZoneNamePrefix,
 	}
 	err = Scan(ctx, r, req, func(e *store.ListEntry) error {

@@ -68,11 +68,11 @@ func TestCalendarWatch(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	add := []store.Op{{Kind: store.KindAdd, Tenant: "t", Name: "c", Value: quipu.Int(1)}}
+	add := []store.Op{{Kind: store.OpAdd, Tenant: "t", Name: "c", Value: quipu.Int(1)}}
 	if _, err := Commit(t.Context(), b, add, old.Watch()); err != nil {
 		t.Fatal(err)
 	}
-	b.Do(t.Context(), []store.Op{{Kind: store.KindDropTenant, Tenant: "t"}}, nil, make([]store.Result, 1))
+	b.Do(t.Context(), []store.Op{{Kind: store.OpDropTenant, Tenant: "t"}}, nil, make([]store.Result, 1))
 	if c, err := FixCalendar(t.Context(), b, &Config{TimeZone: "Asia/Tokyo"}, "t"); err != nil || c.Location.String() != "Asia/Tokyo" {
 		t.Fatalf("after the deletion: got %+v, %v; want the new zone", c, err)
 	}
@@ -85,8 +85,8 @@ func TestCalendarWatch(t *testing.T) {
 func TestUnknownStoredZone(t *testing.T) {
 	b := newBackend(t)
 	if _, err := Commit(t.Context(), b, []store.Op{
-		calendarOp(store.KindSetField, "t", naming.ZoneField, naming.ZoneHash("Mars/Olympus")),
-		calendarOp(store.KindSetField, "t", naming.ZoneNamePrefix+"Mars/Olympus", 0),
+		calendarOp(store.OpSetField, "t", naming.ZoneField, naming.ZoneHash("Mars/Olympus")),
+		calendarOp(store.OpSetField, "t", naming.ZoneNamePrefix+"Mars/Olympus", 0),
 	}); err != nil {
 		t.Fatal(err)
 	}
@@ -98,8 +98,8 @@ func TestUnknownStoredZone(t *testing.T) {
 // TestOldFormat checks that a tenant whose event IDs and rollups have other names does not look like a new tenant.
 func TestOldFormat(t *testing.T) {
 	for _, old := range []store.Op{
-		{Kind: store.KindSet, Tenant: "t", Name: naming.CalendarHash, Value: quipu.Int(naming.ZoneHash("UTC"))},
-		calendarOp(store.KindSetField, "t", "zone", naming.ZoneHash("UTC")),
+		{Kind: store.OpSet, Tenant: "t", Name: naming.CalendarHash, Value: quipu.Int(naming.ZoneHash("UTC"))},
+		calendarOp(store.OpSetField, "t", "zone", naming.ZoneHash("UTC")),
 	} {
 		b := newBackend(t)
 		if _, err := Commit(t.Context(), b, []store.Op{old}); err != nil {

@@ -29,7 +29,7 @@ const (
 // and then by time. A report reads only the parents in its range, and can skip to one subject in each.
 type Rollup struct {
 	Metric string
-	Kind   store.NameKind
+	Kind   store.NameType
 	Step   Step
 	// Parent is the start of the period of Step.Parent that contains Start. Both are in the years 0 to 9999.
 	Parent, Start time.Time
@@ -40,8 +40,8 @@ type Rollup struct {
 
 // RollupSteps returns the steps for which rollups are stored, from shortest to longest.
 // Minutes are not among these steps, because few series have them; see MinuteSeries.
-func RollupSteps(kind store.NameKind) []Step {
-	if kind == store.KindItems {
+func RollupSteps(kind store.NameType) []Step {
+	if kind == store.TypeSet {
 		return rollupSteps[1:]
 	}
 	return rollupSteps[:2]
@@ -60,7 +60,7 @@ func (s Step) Parent() Step {
 
 const (
 	rollupTimeLayout = "20060102150405"
-	// Letters by store.NameKind and by Step.
+	// Letters by store.NameType and by Step.
 	kindLetters, stepLetters = "-cs", "-ihd-m"
 )
 
@@ -141,7 +141,7 @@ func ParseRollup(name string) (b Rollup, ok bool) {
 		return Rollup{}, false
 	}
 	subject := unescapeSubject(head[letters+timeBytes:])
-	return Rollup{metric, store.NameKind(kind), Step(step), parent, start, subject, tail[timeBytes:]}, true
+	return Rollup{metric, store.NameType(kind), Step(step), parent, start, subject, tail[timeBytes:]}, true
 }
 
 // A missing rollup means either that there were no events, or that it has expired. To tell them apart, every write of

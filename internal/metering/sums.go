@@ -9,7 +9,7 @@ import (
 )
 
 // A name for each subject and period would cost most events several lookups and expiry entries. So
-// the subjects' history of a counter is stored as packed sums (see store.KindSums). A metric has one
+// the subjects' history of a counter is stored as packed sums (see store.TypeSums). A metric has one
 // name per day, whose cells are hours, and one per month, whose cells are days. Each field belongs
 // to one subject and series. The fields are sorted by subject.
 
@@ -86,9 +86,9 @@ func (t *Tally) AddEvent(series, subject string, at time.Time, delta quipu.Decim
 	t.name = append(appendSubject(t.name[:0], subject), targets.labels...)
 	for _, cell := range targets.cells {
 		list := &cell.sums.cells
-		before := list.Size(store.KindAddCells)
+		before := list.Size(store.OpAddCells)
 		list.Add(t.name, store.Cell{Index: cell.index, Value: delta})
-		t.bytes += list.Size(store.KindAddCells) - before
+		t.bytes += list.Size(store.OpAddCells) - before
 	}
 }
 
@@ -102,7 +102,7 @@ func (t *Tally) targetsOf(series string, at time.Time) *eventTargets {
 	t.Add(series, quipu.Decimal{})
 	targets.adds[0] = t.index[series]
 	next := 1
-	t.eachRollup(series, "", store.KindCounter, at, func(name []byte, expiry *store.Options) {
+	t.eachRollup(series, "", store.TypeCounter, at, func(name []byte, expiry *store.Options) {
 		targets.adds[next] = t.addToRollup(name, quipu.Decimal{}, expiry)
 		next++
 	})

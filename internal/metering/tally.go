@@ -61,7 +61,7 @@ func (t *Tally) Reserve(n int) { t.ops, t.index = make([]store.Op, 0, n), make(m
 // Ops returns the operations. The tally must not be used afterwards.
 func (t *Tally) Ops() []store.Op {
 	for _, sums := range t.sums {
-		op := sums.cells.Op(store.KindAddCells, t.calendar.Tenant, sums.name)
+		op := sums.cells.Op(store.OpAddCells, t.calendar.Tenant, sums.name)
 		op.Options.Expiry = sums.expiry
 		t.ops = append(t.ops, op)
 	}
@@ -82,14 +82,14 @@ func (t *Tally) Add(name string, delta quipu.Decimal) {
 func (t *Tally) AddItem(name, item string) {
 	if key := [2]string{name, item}; !t.items[key] {
 		t.items[key] = true
-		t.append(&t.ops, store.Op{Kind: store.KindAddItem, Name: name, Member: item})
+		t.append(&t.ops, store.Op{Kind: store.OpAddItem, Name: name, Member: item})
 	}
 }
 
 // AddHistory adds delta to the rollups of a series, whose name must be canonical. It does not change
 // the series' total. at must not be in a closed period.
 func (t *Tally) AddHistory(series string, at time.Time, delta quipu.Decimal) {
-	t.eachRollup(series, "", store.KindCounter, at, func(name []byte, expiry *store.Options) {
+	t.eachRollup(series, "", store.TypeCounter, at, func(name []byte, expiry *store.Options) {
 		t.addToRollup(name, delta, expiry)
 	})
 	t.addToMinute(MinuteSeries(series), at, delta)
@@ -109,7 +109,7 @@ func (t *Tally) addToMinute(series string, at time.Time, delta quipu.Decimal) {
 		return
 	}
 	metric, _, _ := strings.Cut(series, "{")
-	b := Rollup{Metric: metric, Kind: store.KindCounter, Step: Minute, Labels: series[len(metric):]}
+	b := Rollup{Metric: metric, Kind: store.TypeCounter, Step: Minute, Labels: series[len(metric):]}
 	t.name = b.appendName(t.name[:0], t.periods[Minute.Parent()].formatted, minute.formatted)
 	t.addToRollup(t.name, delta, t.options[Minute])
 }
@@ -124,18 +124,18 @@ func (t *Tally) addToRollup(name []byte, delta quipu.Decimal, expiry *store.Opti
 // AddItemHistory is like AddHistory for an item set. If subject is not empty, it also adds the item to
 // that subject's rollups.
 func (t *Tally) AddItemHistory(series, subject string, at time.Time, item string) {
-	t.eachRollup(series, subject, store.KindItems, at, func(name []byte, expiry *store.Options) {
+	t.eachRollup(series, subject, store.TypeSet, at, func(name []byte, expiry *store.Options) {
 		set := string(name)
 		t.AddItem(set, item)
 		if _, ok := t.sets[set]; !ok {
 			t.sets[set] = struct{}{}
-			t.append(&t.expiries, store.Op{Kind: store.KindExpire, Name: set, Options: expiry})
+			t.append(&t.expiries, store.Op{Kind: store.OpExpire, Name: set, Options: expiry})
 		}
 	})
 }
 
 // eachRollup calls update for each rollup that an event changes. name is valid only during the call.
-func (t *Tally) eachRollup(series, subject string, kind store.NameKind, at time.Time, update func(name []byte, expiry *store.Options)) {
+func (t *Tally) eachRollup(series, subject string, kind store.NameType, at time.Time, update func(name []byte, expiry *store.Options)) {
 	t.moveTo(at)
 	metric, _, _ := strings.Cut(series, "{")
 	b := Rollup{Metric: metric, Kind: kind, Labels: series[len(metric):]}
@@ -186,7 +186,7 @@ func keepUntil(t time.Time) *store.Options {
 func (t *Tally) appendAdd(name string, delta quipu.Decimal, options *store.Options) (position int) {
 	position = len(t.ops)
 	t.index[name] = position
-	t.append(&t.ops, store.Op{Kind: store.KindAdd, Name: name, Value: delta, Options: options})
+	t.append(&t.ops, store.Op{Kind: store.OpAdd, Name: name, Value: delta, Options: options})
 	return position
 }
 

@@ -45,7 +45,7 @@ func (b backupRecord) write(ctx context.Context, op store.Op) error {
 // recordID returns the ID for a new backup, or "" if it could not be recorded. A cluster that rejects writes still needs backups.
 func (b backupRecord) recordID(ctx context.Context, cluster string) string {
 	id := cluster + "-" + rand.Text()
-	if b.write(ctx, store.Op{Kind: store.KindAddItem, Tenant: quipu.NodeTenant, Name: backupIDSet, Member: id}) != nil {
+	if b.write(ctx, store.Op{Kind: store.OpAddItem, Tenant: quipu.NodeTenant, Name: backupIDSet, Member: id}) != nil {
 		return ""
 	}
 	return id
@@ -57,7 +57,7 @@ func (b backupRecord) checkRecorded(ctx context.Context, cluster string, ids []s
 	var ops []store.Op
 	for _, id := range ids {
 		if strings.HasPrefix(id, cluster+"-") {
-			ops = append(ops, store.Op{Kind: store.KindHasItem, Tenant: quipu.NodeTenant, Name: backupIDSet, Member: id})
+			ops = append(ops, store.Op{Kind: store.OpHasItem, Tenant: quipu.NodeTenant, Name: backupIDSet, Member: id})
 		}
 	}
 	if len(ops) == 0 {
@@ -83,7 +83,7 @@ func (b backupRecord) checkRecorded(ctx context.Context, cluster string, ids []s
 // RecordBackup implements httpapi.Cluster.
 func (b backupRecord) RecordBackup(ctx context.Context) (time.Time, error) {
 	now := b.now().UTC().Truncate(time.Second)
-	set := store.Op{Kind: store.KindSet, Tenant: quipu.NodeTenant, Name: lastBackupCounter, Value: quipu.Int(now.Unix())}
+	set := store.Op{Kind: store.OpSet, Tenant: quipu.NodeTenant, Name: lastBackupCounter, Value: quipu.Int(now.Unix())}
 	return now, b.write(ctx, set)
 }
 
@@ -92,7 +92,7 @@ func (b backupRecord) collect(emit emitFunc) {
 	ctx, cancel := context.WithTimeout(context.Background(), lastBackupReadTimeout)
 	defer cancel()
 	reader, _ := b.pool.Stale()
-	get := store.Op{Kind: store.KindGet, Tenant: quipu.NodeTenant, Name: lastBackupCounter}
+	get := store.Op{Kind: store.OpGet, Tenant: quipu.NodeTenant, Name: lastBackupCounter}
 	results := make([]store.Result, 1)
 	if reader.Read(ctx, []store.Op{get}, results) == nil && results[0].Err() == nil {
 		emit("quipu_last_backup_timestamp_seconds", "When the cluster's last backup was verified, or 0.", gauge,

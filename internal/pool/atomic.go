@@ -24,7 +24,7 @@ func (l AtomicLimits) Check(ops []store.Op, groups []store.Group) error {
 	}
 	tenant := ops[0].Tenant
 	for i := range ops {
-		if ops[i].Kind == store.KindDropAll {
+		if ops[i].Kind == store.OpDropAll {
 			return &quipu.Error{
 				Code:    quipu.CodeUnsupported,
 				Message: "FLUSHALL cannot be part of a transaction on a table store, which limits a transaction to one tenant",

@@ -20,7 +20,7 @@ const largeOps = 10_000
 
 // adds returns n adds to a counter that has the name of its tenant.
 func adds(tenant string, n int) []store.Op {
-	return slices.Repeat([]store.Op{{Kind: store.KindAdd, Tenant: tenant, Name: tenant, Value: quipu.Int(1)}}, n)
+	return slices.Repeat([]store.Op{{Kind: store.OpAdd, Tenant: tenant, Name: tenant, Value: quipu.Int(1)}}, n)
 }
 
 // fairnessTest runs f in a synctest bubble, with a store that commits only on request.
@@ -97,7 +97,7 @@ func TestLargeSubmissionIsNotStarved(t *testing.T) {
 
 // submitCall submits a call, and resubmits it for as long as the store defers it.
 func submitCall(p *Pool, done func(*Submission)) {
-	p.Submit(&Submission{Ops: []store.Op{{Kind: store.KindCall, Tenant: "t"}}, Done: func(s *Submission) {
+	p.Submit(&Submission{Ops: []store.Op{{Kind: store.OpCall, Tenant: "t"}}, Done: func(s *Submission) {
 		if s.Resubmitted = s.Results[0].Code == store.CodeDeferred; s.Resubmitted {
 			p.Submit(s)
 		} else {
@@ -111,7 +111,7 @@ func TestResubmissionKeepsItsPlace(t *testing.T) {
 	fairnessTest(t, 1, nil, func(t *testing.T, st *fakeStore, p *Pool) {
 		do := func(ctx context.Context) []store.Result {
 			results := make([]store.Result, 1)
-			go p.Do(ctx, []store.Op{{Kind: store.KindCall, Tenant: "t"}}, nil, results)
+			go p.Do(ctx, []store.Op{{Kind: store.OpCall, Tenant: "t"}}, nil, results)
 			synctest.Wait()
 			return results
 		}

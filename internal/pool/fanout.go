@@ -38,7 +38,7 @@ func (r *shardedReader) commonShard(ops []store.Op) int {
 	shard := 0
 	for i := range ops {
 		switch {
-		case ops[i].Kind == store.KindDropAll:
+		case ops[i].Kind == store.OpDropAll:
 			return noShard
 		case i == 0:
 			shard = r.shardOf(ops[i].Tenant)

@@ -86,7 +86,7 @@ func (f *fakeStore) Submit(b *store.Batch, done func(*store.Batch)) {
 			for _, run := range r.ExtraRuns {
 				sum += run.Delta * int64(run.Times)
 			}
-			if r.Op.Kind == store.KindCall && i > 0 { // only a batch's first call runs
+			if r.Op.Kind == store.OpCall && i > 0 { // only a batch's first call runs
 				rr.Code = store.CodeDeferred
 			} else if f.code == quipu.CodeOK {
 				f.values[strings.Clone(r.Op.Name)] += sum // clone, because the batch's memory is reused
@@ -119,7 +119,7 @@ func newPool(t *testing.T, s store.Store, edit func(*Config)) *Pool {
 }
 
 func add(name string, delta int64) store.Op {
-	return store.Op{Kind: store.KindAdd, Tenant: quipu.DefaultTenant, Name: name, Value: quipu.Int(delta)}
+	return store.Op{Kind: store.OpAdd, Tenant: quipu.DefaultTenant, Name: name, Value: quipu.Int(delta)}
 }
 
 // submit submits ops and returns a channel that receives the completed submission.
@@ -408,7 +408,7 @@ type appendingMeter struct{ appended, completed, batches int }
 
 func (m *appendingMeter) Append(b *store.Batch, _, ops int) {
 	m.appended += ops
-	op := store.Op{Kind: store.KindAdd, Tenant: quipu.NodeTenant, Name: "n/ops", Value: quipu.Int(int64(ops))}
+	op := store.Op{Kind: store.OpAdd, Tenant: quipu.NodeTenant, Name: "n/ops", Value: quipu.Int(int64(ops))}
 	b.Add(&op, store.Hash(op.Tenant, op.Name), true /* coalesce */)
 }
 func (m *appendingMeter) Done(_ *store.Batch, _, ops int) {

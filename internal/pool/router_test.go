@@ -25,7 +25,7 @@ const ok, unknown, notReady, deadline = quipu.CodeOK, quipu.CodeUnknown, quipu.C
 var longName = strings.Repeat("n", quipu.MaxNameBytes)
 
 func incr(tenant string) store.Op {
-	return store.Op{Kind: store.KindAdd, Tenant: tenant, Name: longName, Value: quipu.Int(1)}
+	return store.Op{Kind: store.OpAdd, Tenant: tenant, Name: longName, Value: quipu.Int(1)}
 }
 
 func incrs(tenant string, n int) []store.Op { return slices.Repeat([]store.Op{incr(tenant)}, n) }
@@ -53,7 +53,7 @@ func checkValues(t *testing.T, r store.Reader, want ...int64) {
 	t.Helper()
 	ops, results := make([]store.Op, len(want)), make([]store.Result, len(want))
 	for i := range ops {
-		ops[i] = store.Op{Kind: store.KindGet, Tenant: fmt.Sprint("t", i), Name: longName}
+		ops[i] = store.Op{Kind: store.OpGet, Tenant: fmt.Sprint("t", i), Name: longName}
 	}
 	if err := r.Read(t.Context(), ops, results); err != nil {
 		t.Fatal(err)
@@ -97,7 +97,7 @@ func TestRouterMatchesOneStore(t *testing.T) {
 			ops := incrs(fmt.Sprint("t", rng.IntN(1+round%6)), 1+rng.IntN(300))
 			switch rng.IntN(8) {
 			case 0:
-				ops = []store.Op{{Kind: store.KindDropAll}}
+				ops = []store.Op{{Kind: store.OpDropAll}}
 			case 1, 2, 3:
 				ops[len(ops)-1].Options = &store.Options{Upper: new(quipu.Int(rng.Int64N(1000)))}
 				s.Groups = append(s.Groups, store.Group{First: len(s.Ops), Count: len(ops), AllOrNothing: true})
@@ -149,7 +149,7 @@ func TestRouterRejectsGroups(t *testing.T) {
 		"two shards":            {[]store.Op{incr("t0"), incr("t1")}, nil, quipu.CodeUnsupported, `"t0" and "t1"`},
 		"two tenants, 1 shard":  {[]store.Op{incr("t0"), incr("t4")}, nil, quipu.CodeUnsupported, "one tenant"},
 		"watch on other tenant": {incrs("t0", 1), []store.Watch{{Tenant: "t4", Name: "a"}}, quipu.CodeUnsupported, "one tenant"},
-		"drop all":              {[]store.Op{{Kind: store.KindDropAll}}, nil, quipu.CodeUnsupported, "FLUSHALL"},
+		"drop all":              {[]store.Op{{Kind: store.OpDropAll}}, nil, quipu.CodeUnsupported, "FLUSHALL"},
 		"too large":             {incrs("t0", 1000), nil, quipu.CodeTooLarge, "524288"},
 		"too many watches": {
 			incrs("t0", 1), slices.Repeat([]store.Watch{{Tenant: "t0", Name: longName}}, 1000), quipu.CodeTooLarge, "524288",
@@ -168,7 +168,7 @@ func TestRouterRejectsGroups(t *testing.T) {
 }
 
 func TestRouterDropAll(t *testing.T) {
-	dropAll := []store.Op{{Kind: store.KindDropAll, Options: &store.Options{ID: store.RequestID{Key: "k"}}}}
+	dropAll := []store.Op{{Kind: store.OpDropAll, Options: &store.Options{ID: store.RequestID{Key: "k"}}}}
 	for _, fault := range []memstore.Fault{memstore.FailBefore, memstore.LoseResult} {
 		for shard := range memshards.Count {
 			shards := memshards.New(t, nil)
@@ -246,7 +246,7 @@ func TestRouterReadsWithFailedShard(t *testing.T) {
 	}
 	for _, reader := range []store.Reader{r, stale} {
 		checkValues(t, reader, 3)
-		ops := []store.Op{{Kind: store.KindGet, Tenant: "t0", Name: "a"}, {Kind: store.KindGet, Tenant: "t1", Name: "a"}}
+		ops := []store.Op{{Kind: store.OpGet, Tenant: "t0", Name: "a"}, {Kind: store.OpGet, Tenant: "t1", Name: "a"}}
 		if results := make([]store.Result, 2); reader.TryRead(ops, results) || reader.Read(t.Context(), ops, results) == nil {
 			t.Error("a read of both shards succeeded")
 		}

@@ -17,8 +17,8 @@ type piece struct {
 	results []store.Result
 }
 
-// isDropAll reports whether the piece is one shard's copy of a KindDropAll, which never shares a piece.
-func (p *piece) isDropAll() bool { return p.ops[0].Kind == store.KindDropAll }
+// isDropAll reports whether the piece is one shard's copy of a OpDropAll, which never shares a piece.
+func (p *piece) isDropAll() bool { return p.ops[0].Kind == store.OpDropAll }
 
 // commitSplit commits s in pieces and fills in s.Results, which must have one element per operation. The
 // shards proceed concurrently, so a stalled shard does not use up the deadline of the others.
@@ -62,7 +62,7 @@ func (r *Router) split(s *Submission) (byShard [][]*piece) {
 		}
 		switch err := r.limits.Check(ops, group); {
 		case len(ops) == 0:
-		case len(group) == 0 && ops[0].Kind == store.KindDropAll:
+		case len(group) == 0 && ops[0].Kind == store.OpDropAll:
 			for shard := range byShard {
 				byShard[shard] = append(byShard[shard], &piece{ops: ops, indexes: []int{first}})
 			}
@@ -125,7 +125,7 @@ func (r *Router) commitPieces(ctx context.Context, shard int, pieces []*piece, t
 	}
 }
 
-// mergeDropAll adds one more shard's result of a KindDropAll to total. If the shards' outcomes differ, the
+// mergeDropAll adds one more shard's result of a OpDropAll to total. If the shards' outcomes differ, the
 // outcome is unknown.
 func mergeDropAll(total *store.Result, r store.Result) {
 	if total.Outcome() != r.Outcome() {

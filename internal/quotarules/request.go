@@ -22,7 +22,7 @@ const (
 	Delete
 )
 
-// Request is the payload of a store.KindQuota. No amount or limit may be negative.
+// Request is the payload of a store.OpQuota. No amount or limit may be negative.
 type Request struct {
 	Action Action
 	// Quotas has up to limit.QuotasPerRequest distinct quotas. Only for Settle may it be empty.
@@ -80,7 +80,7 @@ func (r *Request) Op(tenant string, room int) store.Op {
 		e = e.int(q.Bounds.Start).int(q.Bounds.End).int(q.Bounds.NextEnd)
 	}
 	return store.Op{
-		Kind: store.KindQuota, Tenant: tenant, Name: idScope,
+		Kind: store.OpQuota, Tenant: tenant, Name: idScope,
 		Value: quipu.Int(int64(room)), Options: &store.Options{Payload: string(e)},
 	}
 }

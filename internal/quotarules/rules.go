@@ -1,5 +1,5 @@
 // Package quotarules decides quota requests. Every replica runs these rules when it applies a
-// store.KindQuota, and package quota builds the requests and explains the replies.
+// store.OpQuota, and package quota builds the requests and explains the replies.
 //
 // The rules are a pure function of a request, log time and a tenant's stored values. They must not
 // panic on any of these, and must not use a clock, a time zone database or the text of an error. A
@@ -11,7 +11,7 @@
 //
 // # Stored values
 //
-// The state is packed values (store.KindPacked) under these hidden names. KEY identifies a quota, and
+// The state is packed values (store.TypePacked) under these hidden names. KEY identifies a quota, and
 // END is the end of a period. Times are Unix times in seconds, unless their name ends with "Ms".
 //
 //	q/l/KEY                 the latest period, which is the last that admitted a request

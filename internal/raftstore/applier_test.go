@@ -46,7 +46,7 @@ func checkBacklog(t *testing.T, l *ledger.DiskLedger) {
 	t.Helper()
 	ops := make([]store.Op, backlogEntries*namesPerEntry)
 	for i := range ops {
-		ops[i] = store.Op{Kind: store.KindGet, Tenant: quipu.DefaultTenant, Name: backlogName(i)}
+		ops[i] = store.Op{Kind: store.OpGet, Tenant: quipu.DefaultTenant, Name: backlogName(i)}
 	}
 	results := make([]store.Result, len(ops))
 	if err := l.Read(t.Context(), l.LogTime(), ops, results); err != nil {

@@ -48,7 +48,7 @@ func BenchmarkMajority(b *testing.B) {
 								at := len(request)
 								request = appendCounterName(request, number(rng, i*batch+j))
 								name := unsafe.String(&request[at], len(request)-at)
-								sub.Ops[j] = store.Op{Kind: store.KindAdd, Tenant: quipu.DefaultTenant, Name: name, Value: quipu.Int(1)}
+								sub.Ops[j] = store.Op{Kind: store.OpAdd, Tenant: quipu.DefaultTenant, Name: name, Value: quipu.Int(1)}
 							}
 							p.Submit(sub)
 							<-done
@@ -74,7 +74,7 @@ func BenchmarkMajority(b *testing.B) {
 
 			ops := make([]store.Op, names)
 			for i := range ops {
-				ops[i] = store.Op{Kind: store.KindGet, Tenant: quipu.DefaultTenant, Name: counterName(i)}
+				ops[i] = store.Op{Kind: store.OpGet, Tenant: quipu.DefaultTenant, Name: counterName(i)}
 			}
 			total, results := int64(0), make([]store.Result, names)
 			if err := p.Read(b.Context(), ops, results); err != nil {

@@ -36,7 +36,7 @@ func BenchmarkBursts(b *testing.B) {
 				for i := range subs {
 					subs[i] = &pool.Submission{Ops: make([]store.Op, burst), Done: func(*pool.Submission) { wg.Done() }}
 					for j := range subs[i].Ops {
-						subs[i].Ops[j] = store.Op{Kind: store.KindAdd, Tenant: quipu.DefaultTenant, Value: quipu.Int(1)}
+						subs[i].Ops[j] = store.Op{Kind: store.OpAdd, Tenant: quipu.DefaultTenant, Value: quipu.Int(1)}
 					}
 				}
 				fillOps := func(name func() int, withID bool) {

@@ -229,7 +229,7 @@ func TestCluster(t *testing.T) {
 	}
 	for _, m := range nodes {
 		results := make([]store.Result, 1)
-		ops := []store.Op{{Kind: store.KindGet, Tenant: quipu.DefaultTenant, Name: "c"}}
+		ops := []store.Op{{Kind: store.OpGet, Tenant: quipu.DefaultTenant, Name: "c"}}
 		if err := m.pool.Read(t.Context(), ops, results); err != nil || results[0].Value != quipu.Int(30) {
 			t.Fatalf("read: got %+v, %v; want value 30", results[0], err)
 		}
@@ -514,7 +514,7 @@ func TestClusterUnderFaults(t *testing.T) {
 		})
 		for i, m := range nodes {
 			r := make([]store.Result, 1)
-			ops := []store.Op{{Kind: store.KindGet, Tenant: quipu.DefaultTenant, Name: "c"}}
+			ops := []store.Op{{Kind: store.OpGet, Tenant: quipu.DefaultTenant, Name: "c"}}
 			if err := m.pool.Read(t.Context(), ops, r); err != nil {
 				t.Fatal(err)
 			}

@@ -80,7 +80,7 @@ func TestCrash(t *testing.T) {
 			s := open(t, cfg)
 			p := newPool(t, s)
 			for name, minValue := range acked {
-				ops := []store.Op{{Kind: store.KindGet, Tenant: quipu.DefaultTenant, Name: name}}
+				ops := []store.Op{{Kind: store.OpGet, Tenant: quipu.DefaultTenant, Name: name}}
 				results := make([]store.Result, 1)
 				if err := p.Read(context.Background(), ops, results); err != nil {
 					t.Fatal(err)
@@ -152,7 +152,7 @@ func runWorkload(cfg Config, tally *tally) error {
 		}
 		for step := range workloadSteps {
 			ops := []store.Op{keyedAdd(run, step), {
-				Kind: store.KindAddItem, Tenant: quipu.DefaultTenant, Name: "items", Member: fmt.Sprint(run, "/", step),
+				Kind: store.OpAddItem, Tenant: quipu.DefaultTenant, Name: "items", Member: fmt.Sprint(run, "/", step),
 			}}
 			for i := range 12 {
 				ops = append(ops, add(fmt.Sprint("c", (step*7+i*5)%40), 1, store.RequestID{}))
@@ -202,7 +202,7 @@ func (t *tally) record(totals map[string]int64, ops []store.Op, results []store.
 		if results != nil && results[i].Code != quipu.CodeOK {
 			continue
 		}
-		if ops[i].Kind == store.KindAddItem {
+		if ops[i].Kind == store.OpAddItem {
 			totals[ops[i].Name]++
 		} else {
 			totals[ops[i].Name] += ops[i].Value.Floor()
@@ -238,9 +238,9 @@ func (t *tally) check(cfg Config) error {
 	defer p.Close()
 	before := map[string]int64{}
 	for name, sent := range t.sent {
-		op := store.Op{Kind: store.KindGet, Tenant: quipu.DefaultTenant, Name: name}
+		op := store.Op{Kind: store.OpGet, Tenant: quipu.DefaultTenant, Name: name}
 		if name == "items" {
-			op.Kind = store.KindCount
+			op.Kind = store.OpCount
 		}
 		r := make([]store.Result, 1)
 		if err := p.Read(context.Background(), []store.Op{op}, r); err != nil {

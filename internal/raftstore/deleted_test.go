@@ -39,9 +39,9 @@ func secretOps(kind store.Kind, options *store.Options) []store.Op {
 		text := fmt.Sprintf("%s-%x", secret, sha256.Sum256(fmt.Append(nil, i)))
 		ops[i] = store.Op{Kind: kind, Tenant: secretTenant, Name: text, Options: options}
 		switch kind {
-		case store.KindAddItem, store.KindRemoveItem:
+		case store.OpAddItem, store.OpRemoveItem:
 			ops[i].Name, ops[i].Member = secret+"-set", text
-		case store.KindAdd:
+		case store.OpAdd:
 			ops[i].Value = quipu.Int(1)
 		}
 	}
@@ -60,22 +60,22 @@ type deletion struct {
 }
 
 func deletions() []deletion {
-	counters, items := secretOps(store.KindAdd, nil), secretOps(store.KindAddItem, nil)
-	expiring := secretOps(store.KindAdd, ttl(365*24*time.Hour.Milliseconds()))
-	drop := store.Op{Kind: store.KindDropTenant, Tenant: secretTenant}
-	again := store.Op{Kind: store.KindAdd, Tenant: secretTenant, Name: "again", Value: quipu.Int(1), Options: expiring[0].Options}
+	counters, items := secretOps(store.OpAdd, nil), secretOps(store.OpAddItem, nil)
+	expiring := secretOps(store.OpAdd, ttl(365*24*time.Hour.Milliseconds()))
+	drop := store.Op{Kind: store.OpDropTenant, Tenant: secretTenant}
+	again := store.Op{Kind: store.OpAdd, Tenant: secretTenant, Name: "again", Value: quipu.Int(1), Options: expiring[0].Options}
 	onSet := func(kind store.Kind, options *store.Options) []store.Op {
 		return []store.Op{{Kind: kind, Tenant: secretTenant, Name: items[0].Name, Options: options}}
 	}
 	return []deletion{
 		{"tenant", slices.Concat(expiring, items), []store.Op{drop}, 0},
-		{"all tenants", slices.Concat(expiring, items), []store.Op{{Kind: store.KindDropAll, Tenant: quipu.DefaultTenant}}, 0},
+		{"all tenants", slices.Concat(expiring, items), []store.Op{{Kind: store.OpDropAll, Tenant: quipu.DefaultTenant}}, 0},
 		{"recreated tenant", slices.Concat(expiring, items), []store.Op{drop, again}, 1},
-		{"counters", expiring, secretOps(store.KindDelete, nil), 0},
-		{"set", items, onSet(store.KindDelete, nil), 0},
-		{"items", items, secretOps(store.KindRemoveItem, nil), 0},
-		{"expired counters", counters, secretOps(store.KindExpire, ttl(1)), 0},
-		{"expired set", items, onSet(store.KindExpire, ttl(1)), 0},
+		{"counters", expiring, secretOps(store.OpDelete, nil), 0},
+		{"set", items, onSet(store.OpDelete, nil), 0},
+		{"items", items, secretOps(store.OpRemoveItem, nil), 0},
+		{"expired counters", counters, secretOps(store.OpExpire, ttl(1)), 0},
+		{"expired set", items, onSet(store.OpExpire, ttl(1)), 0},
 	}
 }
 
@@ -234,7 +234,7 @@ func TestReclaimOnIdleCluster(t *testing.T) {
 			waitForReclaim(t, m.Store)
 			d.check(t, m.Store, m.pool, live)
 		}
-		mustDo(t, nodes[0].pool, store.Op{Kind: store.KindDropAll, Tenant: quipu.DefaultTenant})
+		mustDo(t, nodes[0].pool, store.Op{Kind: store.OpDropAll, Tenant: quipu.DefaultTenant})
 	}
 }
 
@@ -283,7 +283,7 @@ func TestLogKeptForPeerIsReclaimed(t *testing.T) {
 		leader.server.drop(m.id) // the snapshots from joining would keep the log for a minute
 	}
 	lagging.endpoint.setPartitioned(true)
-	mustDo(t, leader.pool, secretOps(store.KindAdd, nil)...)
+	mustDo(t, leader.pool, secretOps(store.OpAdd, nil)...)
 	if err := leader.checkpoints.checkpoint(); err != nil {
 		t.Fatal(err)
 	}
@@ -319,7 +319,7 @@ func TestReclaimSchedule(t *testing.T) {
 	}
 	mustDo(t, p, add("c", 1, store.RequestID{}))
 	round(0, false)
-	mustDo(t, p, store.Op{Kind: store.KindDelete, Tenant: quipu.DefaultTenant, Name: "c"})
+	mustDo(t, p, store.Op{Kind: store.OpDelete, Tenant: quipu.DefaultTenant, Name: "c"})
 	round(1, false)
 	round(1, false)
 	elapsed.Store(int64(exhaustiveInterval))

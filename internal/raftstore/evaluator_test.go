@@ -96,7 +96,7 @@ func (c *callCluster) expectTotal(want int64, nodes ...*member) {
 	c.Helper()
 	for _, m := range nodes {
 		results := make([]store.Result, 1)
-		err := m.Read(c.Context(), []store.Op{{Kind: store.KindGet, Tenant: quipu.DefaultTenant, Name: "c"}}, results)
+		err := m.Read(c.Context(), []store.Op{{Kind: store.OpGet, Tenant: quipu.DefaultTenant, Name: "c"}}, results)
 		if err != nil || results[0].Value != quipu.Int(want) {
 			c.Fatalf("read on %s: got %d, %v; want %d", m.cfg.NodeName, results[0].Value.Floor(), err, want)
 		}

@@ -79,7 +79,7 @@ func TestConcurrentWriters(t *testing.T) {
 	total := int64(0)
 	for i := range names {
 		results := make([]store.Result, 1)
-		ops := []store.Op{{Kind: store.KindGet, Tenant: quipu.DefaultTenant, Name: fmt.Sprint("c", i)}}
+		ops := []store.Op{{Kind: store.OpGet, Tenant: quipu.DefaultTenant, Name: fmt.Sprint("c", i)}}
 		if err := p.Read(context.Background(), ops, results); err != nil {
 			t.Fatal(err)
 		}

@@ -35,7 +35,7 @@ func TestPartitionedNode(t *testing.T) {
 		t.Errorf("add: got %v, want %v", r[0].Code, quipu.CodeNoMajority)
 	}
 	results := make([]store.Result, 1)
-	read := []store.Op{{Kind: store.KindGet, Tenant: quipu.DefaultTenant, Name: "c"}}
+	read := []store.Op{{Kind: store.OpGet, Tenant: quipu.DefaultTenant, Name: "c"}}
 	if err := victim.pool.Read(t.Context(), read, results); !errors.Is(err, quipu.ErrNoMajority) {
 		t.Errorf("read: got %v, want ErrNoMajority", err)
 	}
@@ -379,7 +379,7 @@ func TestSoleVoterReadsLearnerWrites(t *testing.T) {
 		}
 	}()
 	do(t, voter.pool, add("c", 1, store.RequestID{}))
-	get := []store.Op{{Kind: store.KindGet, Tenant: quipu.DefaultTenant, Name: "c"}}
+	get := []store.Op{{Kind: store.OpGet, Tenant: quipu.DefaultTenant, Name: "c"}}
 	poll.Until(t, "an idle applier", voter.pipeline.applier.queue.claimIfIdle) // the claim blocks further applies
 	if r := do(t, learner.pool, add("c", 1, store.RequestID{})); r[0].Value != quipu.Int(2) {
 		t.Errorf("add: got %+v, want value 2", r[0])

@@ -31,7 +31,7 @@ func saveColdData(t *testing.T, s *Store) {
 	t.Helper()
 	p := newPool(t, s)
 	defer p.Close()
-	mustDo(t, p, secretOps(store.KindAdd, nil)...)
+	mustDo(t, p, secretOps(store.OpAdd, nil)...)
 	if err := errors.Join(s.reads.wait(t.Context()), s.checkpoints.checkpoint()); err != nil {
 		t.Fatal(err)
 	}

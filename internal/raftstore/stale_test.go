@@ -16,7 +16,7 @@ import (
 // readCounter reads the counter "c" with the given function.
 func readCounter(ctx context.Context, read func(context.Context, []store.Op, []store.Result) error) (int64, error) {
 	r := make([]store.Result, 1)
-	err := read(ctx, []store.Op{{Kind: store.KindGet, Tenant: quipu.DefaultTenant, Name: "c"}}, r)
+	err := read(ctx, []store.Op{{Kind: store.OpGet, Tenant: quipu.DefaultTenant, Name: "c"}}, r)
 	return r[0].Value.Floor(), err
 }
 

@@ -46,7 +46,7 @@ func newPool(t testing.TB, s *Store) *pool.Pool {
 }
 
 func add(name string, delta int64, id store.RequestID) store.Op {
-	op := store.Op{Kind: store.KindAdd, Tenant: quipu.DefaultTenant, Name: name, Value: quipu.Int(delta)}
+	op := store.Op{Kind: store.OpAdd, Tenant: quipu.DefaultTenant, Name: name, Value: quipu.Int(delta)}
 	if !id.IsZero() {
 		op.Options = &store.Options{ID: id}
 	}

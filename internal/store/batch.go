@@ -30,7 +30,7 @@ type Batch struct {
 	Ops int
 	// Bytes is an upper bound on the encoded size.
 	Bytes int
-	// Calls is the number of KindCall records.
+	// Calls is the number of OpCall records.
 	Calls int
 
 	arena     []byte // backing memory for the records' strings
@@ -120,7 +120,7 @@ func (b *Batch) Reset() {
 const maxRetainedArenaBytes = 4 << 20
 
 // Allowances for encoded sizes, in bytes. Nodes of different releases must agree on these values, because a shard's
-// owner checks Batch.Bytes, and the size of a KindQuota limits what it may write.
+// owner checks Batch.Bytes, and the size of a OpQuota limits what it may write.
 const (
 	recordOverhead  = 48 // a record, excluding its strings and options
 	optionsOverhead = 72 // a record's options, excluding their strings
@@ -158,7 +158,7 @@ func (b *Batch) Add(op *Op, hash uint64, coalesce bool) OpRef {
 	switch {
 	case plain && coalesce:
 		b.coalescer.put(b, hash, index)
-	case !op.Kind.Accepts(ArgName) || op.Kind == KindRename:
+	case !op.Kind.Accepts(ArgName) || op.Kind == OpRename:
 		b.coalescer.sealAll(len(b.Records)) // the operation may affect any name
 	case b.MaxNames != nil && mayRemoveName(op) && b.MaxNames(op.Tenant) > 0:
 		b.coalescer.sealAll(len(b.Records)) // a later add may succeed although an earlier one was rejected
@@ -169,7 +169,7 @@ func (b *Batch) Add(op *Op, hash uint64, coalesce bool) OpRef {
 }
 
 func (b *Batch) countCall(op *Op) {
-	if op.Kind == KindCall {
+	if op.Kind == OpCall {
 		b.Calls++
 	}
 }
@@ -329,18 +329,18 @@ const renameCost = 1 << 10
 // MaxEncodedOpSize returns an upper bound on the number of bytes that op adds to a log entry. For a call, it includes
 // space for typical effects, so that the evaluation rarely makes a batch grow. Each name that a call declares counts as a
 // record, because loading it costs as much. For a rename, the bound includes renameCost, and for
-// KindAddCells minCellCost.
+// OpAddCells minCellCost.
 func MaxEncodedOpSize(op *Op) int {
 	n := recordOverhead + len(op.Tenant) + len(op.Name)
 	switch op.Kind {
-	case KindCall:
+	case OpCall:
 		n += 2*n + optionsOverhead // two writes, one of them with options
 		n += recordOverhead * max(countNames(Payload(op))-1, 0)
-	case KindRename:
+	case OpRename:
 		n += renameCost
-	case KindQuota:
+	case OpQuota:
 		n += int(op.Value.Floor())
-	case KindAddCells:
+	case OpAddCells:
 		payloadBytes := len(Payload(op)) // counted below
 		n += fieldListSize(op.Kind, int(op.Value.Floor()), payloadBytes) - payloadBytes
 	}

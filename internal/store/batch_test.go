@@ -25,11 +25,11 @@ func TestCoalescedResults(t *testing.T) {
 		b.Reset()
 		n := rapid.IntRange(1, 200).Draw(t, "n")
 		for range n {
-			op := Op{Kind: KindAdd, Tenant: quipu.DefaultTenant,
+			op := Op{Kind: OpAdd, Tenant: quipu.DefaultTenant,
 				Name:  fmt.Sprint("c", rapid.IntRange(0, 3).Draw(t, "name")),
 				Value: quipu.Int(rapid.SampledFrom([]int64{1, 1, 1, -1, 5, math.MaxInt64, math.MinInt64, math.MaxInt64 - 3}).Draw(t, "delta"))}
 			if rapid.IntRange(0, 9).Draw(t, "read") == 0 {
-				op = Op{Kind: KindGet, Tenant: op.Tenant, Name: op.Name}
+				op = Op{Kind: OpGet, Tenant: op.Tenant, Name: op.Name}
 			}
 			ops = append(ops, op)
 			refs = append(refs, b.Add(&op, Hash(op.Tenant, op.Name), true /* coalesce */))
@@ -93,7 +93,7 @@ func referenceResults(ops []Op, refs []OpRef, start map[string]int64) []Result {
 			state[op.Name] = c
 		}
 		r := Result{Old: quipu.Int(c.value), Existed: c.exists}
-		if op.Kind == KindAdd {
+		if op.Kind == OpAdd {
 			if c.add(op.Value.Floor()) {
 				r.Changed, c.revision = true, revision
 			} else {
@@ -121,7 +121,7 @@ func apply(b *Batch, start map[string]int64) {
 		rr := RecordResult{}
 		overflows := &Overflows{PrevRevision: c.revision}
 		rr.Old, rr.Existed = quipu.Int(c.value), c.exists
-		if r.Op.Kind == KindAdd {
+		if r.Op.Kind == OpAdd {
 			rr.Revision = revision
 			position := uint32(0)
 			for _, run := range append([]Run{{r.Op.Value.Floor(), r.Times}}, r.ExtraRuns...) {
@@ -160,7 +160,7 @@ func TestManyOverflows(t *testing.T) {
 	const times = 1 << 30
 	var b Batch
 	b.Reset()
-	op := Op{Kind: KindAdd, Tenant: quipu.DefaultTenant, Name: "c", Value: quipu.Int(1)}
+	op := Op{Kind: OpAdd, Tenant: quipu.DefaultTenant, Name: "c", Value: quipu.Int(1)}
 	b.AddRecord(&op, Hash(op.Tenant, op.Name), times, nil)
 	overflows := &Overflows{PrevRevision: 7}
 	overflows.Add(1, times-1, 1)
@@ -183,8 +183,8 @@ func TestManyOverflows(t *testing.T) {
 func TestNoCoalescingAcrossWatch(t *testing.T) {
 	var b Batch
 	b.Reset()
-	add := Op{Kind: KindAdd, Tenant: quipu.DefaultTenant, Name: "c", Value: quipu.Int(1)}
-	other := Op{Kind: KindAdd, Tenant: quipu.DefaultTenant, Name: "d", Value: quipu.Int(1)}
+	add := Op{Kind: OpAdd, Tenant: quipu.DefaultTenant, Name: "c", Value: quipu.Int(1)}
+	other := Op{Kind: OpAdd, Tenant: quipu.DefaultTenant, Name: "d", Value: quipu.Int(1)}
 	h := Hash(add.Tenant, add.Name)
 	b.Add(&add, h, true /* coalesce */) // may overflow and leave the revision unchanged
 	first := len(b.Records)

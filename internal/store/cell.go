@@ -8,7 +8,7 @@ import (
 	"github.com/quipudb/quipu/clients/go/quipu"
 )
 
-// Cell is a numbered part of a sum, such as one hour of a day. See KindSums.
+// Cell is a numbered part of a sum, such as one hour of a day. See TypeSums.
 type Cell struct {
 	Index uint16
 	Value quipu.Decimal

@@ -11,16 +11,16 @@ import (
 // MaxListFieldBytes is the length of the longest field in a FieldList.
 const MaxListFieldBytes = 2 * quipu.MaxNameBytes
 
-// minCellCost is the least that an entry of KindAddCells counts toward the size of a batch. A short
+// minCellCost is the least that an entry of OpAddCells counts toward the size of a batch. A short
 // entry can rewrite a field with MaxCells cells, and a table store must fit all the values that a
 // batch changes into one record.
 const minCellCost = 108
 
 // FieldList builds an operation on many fields of one name. Each entry has a field and a cell:
 //
-//   - KindInsertFields uses only the cell's value.
-//   - KindRequireAbsent ignores the cell.
-//   - KindAddCells adds the cell's value to the stored cell with the same index.
+//   - OpInsertFields uses only the cell's value.
+//   - OpRequireAbsent ignores the cell.
+//   - OpAddCells adds the cell's value to the stored cell with the same index.
 //
 // The operation's payload is the entries, each as the uvarint length of the field, the field and the
 // encoded cell. Op.Value is their number. The zero value is an empty list.
@@ -46,7 +46,7 @@ func (l *FieldList) Len() int { return l.entries }
 func (l *FieldList) Size(kind Kind) int { return fieldListSize(kind, l.entries, len(l.data)) }
 
 func fieldListSize(kind Kind, entries, payloadBytes int) int {
-	if kind == KindAddCells {
+	if kind == OpAddCells {
 		return max(payloadBytes, entries*minCellCost)
 	}
 	return payloadBytes

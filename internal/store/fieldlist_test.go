@@ -41,7 +41,7 @@ func TestFieldList(t *testing.T) {
 	for _, field := range []string{"a", "\x00\xff", strings.Repeat("f", MaxListFieldBytes)} {
 		list.Add([]byte(field), largestCell)
 		want[field] = largestCell
-		for _, kind := range []Kind{KindInsertFields, KindAddCells} {
+		for _, kind := range []Kind{OpInsertFields, OpAddCells} {
 			op, empty := list.Op(kind, "t", "n"), new(FieldList).Op(kind, "t", "n")
 			if got := maps.Collect(Fields(&op)); !HasValidFieldList(&op) || !maps.Equal(got, want) {
 				t.Errorf("%v: got the entries %v, want a valid list of %v", kind, got, want)
@@ -54,7 +54,7 @@ func TestFieldList(t *testing.T) {
 }
 
 func rawList(payload string, length quipu.Decimal) *Op {
-	return &Op{Kind: KindAddCells, Value: length, Options: &Options{Payload: payload}}
+	return &Op{Kind: OpAddCells, Value: length, Options: &Options{Payload: payload}}
 }
 
 const encodedEntry = "\x01f\x07\x02\x00"
@@ -63,7 +63,7 @@ func TestInvalidFieldLists(t *testing.T) {
 	var tooLong FieldList
 	tooLong.Add(make([]byte, MaxListFieldBytes+1), Cell{})
 	for name, op := range map[string]*Op{
-		"no options":        {Kind: KindAddCells, Value: quipu.Int(1)},
+		"no options":        {Kind: OpAddCells, Value: quipu.Int(1)},
 		"no entries":        rawList("", quipu.Int(0)),
 		"length too low":    rawList(encodedEntry+encodedEntry, quipu.Int(1)),
 		"length too high":   rawList(encodedEntry, quipu.Int(2)),
@@ -71,7 +71,7 @@ func TestInvalidFieldLists(t *testing.T) {
 		"trailing byte":     rawList(encodedEntry+"\x01", quipu.Int(1)),
 		"truncated cell":    rawList(encodedEntry[:4], quipu.Int(1)),
 		"empty field":       rawList("\x00\x07\x02\x00", quipu.Int(1)),
-		"field too long":    new(tooLong.Op(KindAddCells, "t", "n")),
+		"field too long":    new(tooLong.Op(OpAddCells, "t", "n")),
 	} {
 		if HasValidFieldList(op) {
 			t.Errorf("%s: the list is accepted", name)

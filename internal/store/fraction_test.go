@@ -11,8 +11,8 @@ import (
 func TestValidateFractions(t *testing.T) {
 	small, large := quipu.NewDecimal(0, 1), quipu.NewDecimal(0, 2)
 	for name, op := range map[string]Op{
-		"fraction for delete": {Kind: KindDelete, Value: small},
-		"lower above upper":   {Kind: KindAdd, Options: &Options{Lower: &large, Upper: &small}},
+		"fraction for delete": {Kind: OpDelete, Value: small},
+		"lower above upper":   {Kind: OpAdd, Options: &Options{Lower: &large, Upper: &small}},
 	} {
 		op.Tenant, op.Name = quipu.DefaultTenant, "x"
 		if err := op.Validate(); !errors.Is(err, quipu.ErrInvalid) {

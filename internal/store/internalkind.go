@@ -3,32 +3,32 @@ package store
 // The internal kinds of operations, which only servers create. They are not Kind.Valid, so no request can name them.
 // They are stored on disk and must never be renumbered.
 const (
-	// KindSweep deletes a name if it has expired.
-	KindSweep Kind = 128 + iota
-	_              // 129 is reserved
-	// KindCall asks the store to run a procedure, such as a Lua script. Its payload is an encoded Call.
-	KindCall
-	// KindEffects holds the writes and the reply of a procedure. Stores log it in place of a KindCall.
-	KindEffects
+	// OpSweep deletes a name if it has expired.
+	OpSweep Kind = 128 + iota
+	_            // 129 is reserved
+	// OpCall asks the store to run a procedure, such as a Lua script. Its payload is an encoded Call.
+	OpCall
+	// OpEffects holds the writes and the reply of a procedure. Stores log it in place of a OpCall.
+	OpEffects
 
 	// The next kinds take a [FieldList]. They apply its entries in order, and either all or none of them.
 	// Result.Value and Result.Old are the number of fields of the name.
 
-	// KindInsertFields creates fields of a hash. It fails with CodePrecondition if one of them exists.
-	KindInsertFields
-	// KindRequireAbsent is a read that fails with CodePrecondition if a hash has one of the fields.
-	KindRequireAbsent
-	// KindAddCells adds to fields of a KindSums, and to one cell of each. It fails with CodeOverflow
+	// OpInsertFields creates fields of a hash. It fails with CodePrecondition if one of them exists.
+	OpInsertFields
+	// OpRequireAbsent is a read that fails with CodePrecondition if a hash has one of the fields.
+	OpRequireAbsent
+	// OpAddCells adds to fields of a TypeSums, and to one cell of each. It fails with CodeOverflow
 	// if a field or a cell would overflow, or if a field would have more than MaxCells cells.
-	KindAddCells
+	OpAddCells
 
-	// KindQuota is a write to the quotas of a tenant. Package quotarules defines its payload, its codes
+	// OpQuota is a write to the quotas of a tenant. Package quotarules defines its payload, its codes
 	// and its Result.Reply. Op.Name is only the scope of its request ID. Op.Value, up to MaxQuotaRoom,
 	// is added to its MaxEncodedOpSize.
-	KindQuota
-	// KindGetPacked reads a KindPacked into Result.Reply. It is only for Reader.Read, because a batch
+	OpQuota
+	// OpGetPacked reads a TypePacked into Result.Reply. It is only for Reader.Read, because a batch
 	// reserves no space for the value.
-	KindGetPacked
+	OpGetPacked
 )
 
 // MaxQuotaRoom is far more than any quota request needs.
@@ -36,7 +36,7 @@ const MaxQuotaRoom = 1 << 20
 
 // IsInternal reports whether k is one of the internal kinds.
 func IsInternal(k Kind) bool {
-	return k == KindSweep || KindCall <= k && k <= KindGetPacked
+	return k == OpSweep || OpCall <= k && k <= OpGetPacked
 }
 
 // Payload returns the encoded arguments of an internal operation, or "" if it has none.
@@ -60,5 +60,5 @@ func SetPayload(op *Op, encoded string) {
 
 // IsPlainAdd reports whether op adds an integer without options. A Batch can coalesce plain adds to the same counter.
 func IsPlainAdd(op *Op) bool {
-	return op.Kind == KindAdd && op.Options == nil && op.Value.IsInteger()
+	return op.Kind == OpAdd && op.Options == nil && op.Value.IsInteger()
 }

@@ -19,7 +19,7 @@ func TestValidateFollowsKinds(t *testing.T) {
 		ArgNewName:          func(op *Op) { op.Options.NewName = "other" },
 		ArgIfNew:            func(op *Op) { op.Options.If.Kind = IfItemAbsent },
 	}
-	for k := range KindSweep {
+	for k := range OpSweep {
 		for extra := range set {
 			op := Op{Kind: k, Tenant: quipu.DefaultTenant, Options: new(Options)}
 			for arg, setArg := range set {
@@ -43,7 +43,7 @@ func TestValidateRejectsIgnoredOptions(t *testing.T) {
 		{If: Precondition{Revision: 7}},
 		{If: Precondition{Kind: IfExists, Revision: 7}},
 	} {
-		op := Op{Kind: KindAdd, Tenant: quipu.DefaultTenant, Name: "n", Options: &o}
+		op := Op{Kind: OpAdd, Tenant: quipu.DefaultTenant, Name: "n", Options: &o}
 		if err := op.Validate(); !errors.Is(err, quipu.ErrInvalid) {
 			t.Errorf("%+v: got %v, want ErrInvalid", o, err)
 		}

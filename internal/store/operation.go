@@ -9,7 +9,7 @@ import (
 // Op is one operation on a counter, item set or hash.
 type Op struct {
 	Kind Kind
-	// IntegerOnly makes KindAdd, KindAddField, KindReset and KindDelete fail with CodeNotInteger if the counter or
+	// IntegerOnly makes OpAdd, OpAddField, OpReset and OpDelete fail with CodeNotInteger if the counter or
 	// field has a fraction, as Redis INCR does.
 	IntegerOnly bool
 
@@ -33,7 +33,7 @@ type Options struct {
 	// watches or rejections of the ID itself, and is not part of the fingerprint.
 	StoreRejection bool
 
-	// Lower and Upper, if not nil, are inclusive bounds on the value after a KindAdd. An add that would end outside
+	// Lower and Upper, if not nil, are inclusive bounds on the value after a OpAdd. An add that would end outside
 	// the bounds fails with CodeOutOfBounds. An add that would overflow an int64 counts as out of bounds if there is
 	// a bound in that direction, and fails with CodeOverflow otherwise.
 	Lower, Upper *quipu.Decimal
@@ -43,25 +43,25 @@ type Options struct {
 	// Clamp is like Saturate, but the value always ends within the bounds, as with Redis INCREX. It overrides Saturate.
 	Clamp bool
 
-	// Expiry changes the name's expiry. A rejected operation leaves the expiry unchanged. Only KindAdd, KindSet,
-	// KindReset, KindAddCells and KindExpire accept it. For a set or a hash, add a KindExpire to an atomic batch.
+	// Expiry changes the name's expiry. A rejected operation leaves the expiry unchanged. Only OpAdd, OpSet,
+	// OpReset, OpAddCells and OpExpire accept it. For a set or a hash, add a OpExpire to an atomic batch.
 	Expiry Expiry
 
 	// If is the operation's precondition. The request ID is checked first, so a retry of an applied
 	// operation succeeds even if the precondition is now false.
 	If Precondition
 
-	// RequireKind makes KindStat, KindSet, KindDelete and KindExpire fail with CodeWrongKind if the
-	// name exists and has a different kind. KindNone accepts any kind.
-	RequireKind NameKind
-	// Replace allows KindSet to overwrite an item set or a hash, as Redis SET does.
+	// RequireType makes OpStat, OpSet, OpDelete and OpExpire fail with CodeWrongKind if the
+	// name exists and has a different type. TypeNone accepts any type.
+	RequireType NameType
+	// Replace allows OpSet to overwrite an item set or a hash, as Redis SET does.
 	Replace bool
-	// NewName is the name to which KindRename moves Op.Name.
+	// NewName is the name to which OpRename moves Op.Name.
 	NewName string
 
 	// Payload holds the arguments of an internal operation, in a format that depends on its kind.
 	Payload string
-	// Fingerprint identifies the request of a call or a KindQuota. A retry must have the same fingerprint.
+	// Fingerprint identifies the request of a call or a OpQuota. A retry must have the same fingerprint.
 	Fingerprint uint64
 }
 
@@ -125,8 +125,8 @@ const (
 	IfAbsent
 	// IfExists requires the name to exist.
 	IfExists
-	// IfItemAbsent requires that Op.Member does not exist for KindAddItem, KindGetField and KindSetField, and that
-	// Options.NewName does not exist for KindRename. It is only for those operations.
+	// IfItemAbsent requires that Op.Member does not exist for OpAddItem, OpGetField and OpSetField, and that
+	// Options.NewName does not exist for OpRename. It is only for those operations.
 	IfItemAbsent
 )
 
@@ -151,7 +151,7 @@ func (op *Op) Validate() error {
 	if !k.Valid() {
 		return quipu.Invalid("op", "is unknown")
 	}
-	if k != KindDropAll {
+	if k != OpDropAll {
 		if err := quipu.ValidateTenant(op.Tenant); err != nil {
 			return err
 		}
@@ -211,7 +211,7 @@ func (o *Options) validate(k Kind) error {
 		return quipu.Invalid("expiry", "has a time or a condition, which requires the mode ExpirySet")
 	case o.Expiry.Mode != ExpiryKeep && !k.Accepts(ArgExpiry):
 		return notAllowed("expiry", k)
-	case o.Expiry.Mode == ExpiryKeep && k == KindExpire:
+	case o.Expiry.Mode == ExpiryKeep && k == OpExpire:
 		return quipu.Invalid("expiry", "is missing")
 	case o.If.Kind > IfItemAbsent:
 		return quipu.Invalid("precondition", "is unknown")

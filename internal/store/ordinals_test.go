@@ -11,7 +11,7 @@ func TestAssignOrdinals(t *testing.T) {
 	rng := rand.New(rand.NewPCG(1, 2))
 	ops := make([]Op, 3000)
 	for i := range ops {
-		ops[i] = Op{Kind: KindAdd, Tenant: fmt.Sprint("t", rng.IntN(3)), Name: fmt.Sprint("n", rng.IntN(10))}
+		ops[i] = Op{Kind: OpAdd, Tenant: fmt.Sprint("t", rng.IntN(3)), Name: fmt.Sprint("n", rng.IntN(10))}
 		if rng.IntN(10) > 0 {
 			ops[i].Options = &Options{ID: RequestID{Key: fmt.Sprint("k", rng.IntN(20)), Ordinal: 99}}
 		}

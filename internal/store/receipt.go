@@ -38,7 +38,7 @@ func NewReceipt(op *Op, r Result) Receipt {
 // use it to distinguish a retry from a different operation with the same ID. Fingerprints are stored,
 // so the computation must never change.
 func Fingerprint(op *Op) uint64 {
-	if op.Kind == KindCall || op.Kind == KindEffects || op.Kind == KindQuota {
+	if op.Kind == OpCall || op.Kind == OpEffects || op.Kind == OpQuota {
 		return op.Options.Fingerprint
 	}
 	var buf [128]byte

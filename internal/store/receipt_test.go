@@ -13,21 +13,21 @@ func TestReceiptMatches(t *testing.T) {
 		return &o
 	}
 	ops := []Op{
-		{Kind: KindAdd, Value: quipu.Int(1), Options: withID(Options{})},
-		{Kind: KindAdd, Value: quipu.Int(2), Options: withID(Options{})},
-		{Kind: KindSet, Value: quipu.Int(1), Options: withID(Options{})},
-		{Kind: KindRename, Options: withID(Options{NewName: "a"})},
-		{Kind: KindRename, Options: withID(Options{NewName: "b"})},
-		{Kind: KindReset, Options: withID(Options{})},
-		{Kind: KindDelete, Options: withID(Options{})},
-		{Kind: KindAddItem, Member: "a", Options: withID(Options{})},
-		{Kind: KindAddItem, Member: "b", Options: withID(Options{})},
-		{Kind: KindRemoveItem, Member: "a", Options: withID(Options{})},
-		{Kind: KindAdd, Value: quipu.Int(1), Options: withID(Options{Upper: new(quipu.Int(5))})},
-		{Kind: KindAdd, Value: quipu.Int(1), Options: withID(Options{Upper: new(quipu.NewDecimal(5, 1))})},
-		{Kind: KindAdd, Value: quipu.NewDecimal(1, 1), Options: withID(Options{})},
-		{Kind: KindAdd, Value: quipu.NewDecimal(1, 2), Options: withID(Options{})},
-		{Kind: KindAddItem, Member: "a", Options: withID(Options{If: Precondition{Kind: IfItemAbsent}})},
+		{Kind: OpAdd, Value: quipu.Int(1), Options: withID(Options{})},
+		{Kind: OpAdd, Value: quipu.Int(2), Options: withID(Options{})},
+		{Kind: OpSet, Value: quipu.Int(1), Options: withID(Options{})},
+		{Kind: OpRename, Options: withID(Options{NewName: "a"})},
+		{Kind: OpRename, Options: withID(Options{NewName: "b"})},
+		{Kind: OpReset, Options: withID(Options{})},
+		{Kind: OpDelete, Options: withID(Options{})},
+		{Kind: OpAddItem, Member: "a", Options: withID(Options{})},
+		{Kind: OpAddItem, Member: "b", Options: withID(Options{})},
+		{Kind: OpRemoveItem, Member: "a", Options: withID(Options{})},
+		{Kind: OpAdd, Value: quipu.Int(1), Options: withID(Options{Upper: new(quipu.Int(5))})},
+		{Kind: OpAdd, Value: quipu.Int(1), Options: withID(Options{Upper: new(quipu.NewDecimal(5, 1))})},
+		{Kind: OpAdd, Value: quipu.NewDecimal(1, 1), Options: withID(Options{})},
+		{Kind: OpAdd, Value: quipu.NewDecimal(1, 2), Options: withID(Options{})},
+		{Kind: OpAddItem, Member: "a", Options: withID(Options{If: Precondition{Kind: IfItemAbsent}})},
 	}
 	for i := range ops {
 		receipt := NewReceipt(&ops[i], Result{})

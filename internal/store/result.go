@@ -19,8 +19,8 @@ type Result struct {
 	MemberExisted bool
 	// Changed is true if the operation modified its name. For example, adding an item that a set already has changes nothing.
 	Changed bool
-	// Kind is the kind of the name after the operation.
-	Kind NameKind
+	// Type is the type of the name after the operation.
+	Type NameType
 	// Value is the value of the counter or field, or the number of members, after the operation. For a rejected
 	// operation it is the current value.
 	Value quipu.Decimal
@@ -34,7 +34,7 @@ type Result struct {
 	ExpireAt int64
 	// Now is the log time at which the operation ran, in milliseconds since the Unix epoch.
 	Now int64
-	// Reply is the reply of a [Call] or a KindQuota, or the value that KindGetPacked has read. It does
+	// Reply is the reply of a [Call] or a OpQuota, or the value that OpGetPacked has read. It does
 	// not alias the batch.
 	Reply string
 }

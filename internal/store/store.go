@@ -121,9 +121,9 @@ type ListRequest struct {
 	Prefix string
 	// After is the ListPage.After of the previous page, or empty for the first page.
 	After string
-	// Kind restricts ListNames to one kind, and KindNone lists all kinds. ListItems lists fields if
-	// Kind is KindHash or KindSums, and the items of a set otherwise. A name of another kind has no entries.
-	Kind NameKind
+	// Type restricts ListNames to one type, and TypeNone lists all types. ListItems lists fields if
+	// Type is TypeHash or TypeSums, and the items of a set otherwise. A name of another type has no entries.
+	Type NameType
 	// Limit is the maximum number of entries, from 1 to limit.ListPage.
 	Limit int
 }
@@ -142,13 +142,13 @@ type ListPage struct {
 // ListEntry is a name, an item, a field or a tenant. For items and tenants, only Name is set. A field also has a Value.
 type ListEntry struct {
 	Name     string
-	Kind     NameKind
+	Type     NameType
 	Value    quipu.Decimal // value of a counter or field, or number of items or fields
 	Revision uint64
 	ExpireAt int64 // log time in milliseconds, or 0 for no expiry
-	// Cells holds the encoded cells of a field of KindSums, by ascending index. See CutCell.
+	// Cells holds the encoded cells of a field of TypeSums, by ascending index. See CutCell.
 	Cells string
-	// Packed is the value of a KindPacked.
+	// Packed is the value of a TypePacked.
 	Packed string
 }
 

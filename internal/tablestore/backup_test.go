@@ -43,7 +43,7 @@ func (n *node) fill(shard int) {
 
 // replaceBlobs deletes the names of fill, and waits until their blobs are deleted unless they are pinned.
 func (n *node) replaceBlobs(shard int) {
-	if r := n.submit(store.Op{Kind: store.KindDropTenant, Tenant: n.tenantOf(shard)}); r.Code != quipu.CodeOK {
+	if r := n.submit(store.Op{Kind: store.OpDropTenant, Tenant: n.tenantOf(shard)}); r.Code != quipu.CodeOK {
 		n.cluster.Errorf("drop tenant: %s", r.Code)
 	}
 	time.Sleep(3 * lsm.PinDuration)

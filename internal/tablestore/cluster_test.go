@@ -325,7 +325,7 @@ func (s *Store) submitBatch(b *store.Batch) store.Result {
 	s.Shards()[s.ShardOf(b.Records[0].Op.Tenant)].Submit(b, func(*store.Batch) { close(done) })
 	<-done
 	result := b.Result(store.OpRef{}, b.Records[0].Op.Value.Floor())
-	if b.Records[0].Op.Kind == store.KindCall && result.Code == quipu.CodeOK {
+	if b.Records[0].Op.Kind == store.OpCall && result.Code == quipu.CodeOK {
 		var n int64
 		fmt.Sscan(b.Results[0].Reply, &n)
 		result.Value = quipu.Int(n)
@@ -335,12 +335,12 @@ func (s *Store) submitBatch(b *store.Batch) store.Result {
 
 // addOp returns an operation that increments the test counter of a shard.
 func (s *Store) addOp(shard int) store.Op {
-	return store.Op{Kind: store.KindAdd, Tenant: s.tenantOf(shard), Name: "n", Value: quipu.Int(1)}
+	return store.Op{Kind: store.OpAdd, Tenant: s.tenantOf(shard), Name: "n", Value: quipu.Int(1)}
 }
 
 func (s *Store) get(shard int) (int64, error) {
 	results := make([]store.Result, 1)
-	err := s.Shards()[shard].Read(context.Background(), []store.Op{{Kind: store.KindGet, Tenant: s.tenantOf(shard), Name: "n"}}, results)
+	err := s.Shards()[shard].Read(context.Background(), []store.Op{{Kind: store.OpGet, Tenant: s.tenantOf(shard), Name: "n"}}, results)
 	return results[0].Value.Floor(), errors.Join(err, results[0].Err())
 }
 

@@ -733,7 +733,7 @@ func TestCachesShareBudget(t *testing.T) {
 			ops := make([]store.Op, 300)
 			for round := range 12 {
 				for i := range ops {
-					ops[i] = store.Op{Kind: store.KindAdd, Tenant: a.tenantOf(shard), Name: fmt.Sprint(round, "/", i), Value: quipu.Int(1)}
+					ops[i] = store.Op{Kind: store.OpAdd, Tenant: a.tenantOf(shard), Name: fmt.Sprint(round, "/", i), Value: quipu.Int(1)}
 				}
 				must(0, new(a.submit(ops...)).Err())
 				time.Sleep(500 * time.Millisecond)

@@ -216,7 +216,7 @@ func TestRestoreIntoUsedStore(t *testing.T) {
 }
 
 func (n *node) addToTenant(tenant string) store.Result {
-	return n.submit(store.Op{Kind: store.KindAdd, Tenant: tenant, Name: "n", Value: quipu.Int(1)})
+	return n.submit(store.Op{Kind: store.OpAdd, Tenant: tenant, Name: "n", Value: quipu.Int(1)})
 }
 
 // TestRestoreIntoOtherShards interrupts a change of layout at each of its steps.

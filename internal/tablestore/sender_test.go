@@ -320,7 +320,7 @@ func TestOverPeerTransport(t *testing.T) {
 	}
 	a := open("a")
 	const name = "not UTF-8: \xff"
-	add := store.Op{Kind: store.KindAdd, Tenant: "t", Name: name, Value: quipu.Int(5)}
+	add := store.Op{Kind: store.OpAdd, Tenant: "t", Name: name, Value: quipu.Int(5)}
 	add.Options = &store.Options{ID: store.RequestID{Key: "\xfe"}}
 	must(0, new(a.submit(add)).Err())
 	b := open("b")
@@ -331,7 +331,7 @@ func TestOverPeerTransport(t *testing.T) {
 
 	ops, results := make([]store.Op, limit.BatchOps), make([]store.Result, limit.BatchOps)
 	for i := range ops {
-		ops[i] = store.Op{Kind: store.KindGet, Tenant: "t", Name: fmt.Sprintf("%0420d", i)}
+		ops[i] = store.Op{Kind: store.OpGet, Tenant: "t", Name: fmt.Sprintf("%0420d", i)}
 	}
 	ops[len(ops)-1].Name = name
 	if err := remote.Read(ctx, ops, results); err != nil || results[0].Existed || results[len(ops)-1].Value != quipu.Int(5) {
@@ -367,7 +367,7 @@ func FuzzRequest(f *testing.F) {
 	f.Cleanup(func() { s.Close() })
 	must(0, new(s.submit(s.addOp(0))).Err())
 	b := new(store.Batch)
-	b.AddRecord(&store.Op{Kind: store.KindGet, Tenant: "t", Name: "n"}, 0, 1, nil)
+	b.AddRecord(&store.Op{Kind: store.OpGet, Tenant: "t", Name: "n"}, 0, 1, nil)
 	for kind := range opTakeOver + 2 {
 		f.Add(ledger.AppendEntry(newRequest(kind, 0), &ledger.Entry{Type: ledger.EntryBatch, Batch: b}))
 		for _, body := range []any{"t", store.ListRequest{Tenant: "t", Limit: -1}} {
@@ -411,15 +411,15 @@ func TestFractionsAndHiddenNamesAreForwarded(t *testing.T) {
 	runForwarding(t, func(c *cluster, a, _ *node, i int) {
 		tenant, value := a.tenantOf(i), quipu.NewDecimal(-2, 1)
 		for target, name := range map[store.ListTarget]string{store.ListNames: "n", store.ListHiddenNames: naming.HiddenPrefix + "n"} {
-			set := store.Op{Kind: store.KindSet, Tenant: tenant, Name: name, Value: value}
+			set := store.Op{Kind: store.OpSet, Tenant: tenant, Name: name, Value: value}
 			if r := a.submit(set); r.Code != quipu.CodeOK || r.Value != value {
 				c.Errorf("set %q = %+v, want %v", name, r, value)
 			}
-			if r := a.submit(store.Op{Kind: store.KindAdd, Tenant: tenant, Name: name, IntegerOnly: true}); r.Code != quipu.CodeNotInteger {
+			if r := a.submit(store.Op{Kind: store.OpAdd, Tenant: tenant, Name: name, IntegerOnly: true}); r.Code != quipu.CodeNotInteger {
 				c.Errorf("integer add to %q = %v, want not-integer", name, r.Code)
 			}
 			results := make([]store.Result, 1)
-			must(0, a.Shards()[i].Read(c.Context(), []store.Op{{Kind: store.KindGet, Tenant: tenant, Name: name}}, results))
+			must(0, a.Shards()[i].Read(c.Context(), []store.Op{{Kind: store.OpGet, Tenant: tenant, Name: name}}, results))
 			if got := results[0].Value; got != value {
 				c.Errorf("get %q = %v, want %v", name, got, value)
 			}
@@ -444,7 +444,7 @@ func TestVersionGate(t *testing.T) {
 			c.Helper()
 			for i, shard := range a.Shards() { // local and forwarded
 				p := must(pool.New(pool.Config{Store: shard}))
-				field := store.Op{Kind: store.KindAddField, Tenant: a.tenantOf(i), Name: "views", Member: "home"}
+				field := store.Op{Kind: store.OpAddField, Tenant: a.tenantOf(i), Name: "views", Member: "home"}
 				results := make([]store.Result, 2)
 				p.Do(c.Context(), []store.Op{field}, nil, results[:1])
 				p.Do(c.Context(), []store.Op{a.addOp(i)}, nil, results[1:])

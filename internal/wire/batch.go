@@ -13,9 +13,9 @@ import (
 
 // BatchKinds lists the kinds of operations that POST /v1/batch accepts.
 var BatchKinds = []store.Kind{
-	store.KindGet, store.KindAdd, store.KindSet, store.KindReset, store.KindDelete, store.KindExpire, store.KindAddItem,
-	store.KindRemoveItem, store.KindHasItem, store.KindCount,
-	store.KindGetField, store.KindAddField, store.KindSetField, store.KindRemoveField,
+	store.OpGet, store.OpAdd, store.OpSet, store.OpReset, store.OpDelete, store.OpExpire, store.OpAddItem,
+	store.OpRemoveItem, store.OpHasItem, store.OpCount,
+	store.OpGetField, store.OpAddField, store.OpSetField, store.OpRemoveField,
 }
 
 // batchKinds holds BatchKinds by name.

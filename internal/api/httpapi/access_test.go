@@ -131,9 +131,9 @@ type securedServer struct {
 // seed gives the tenant t the counter c, the set s and the hash h.
 func seed(b Backend) {
 	ops := []store.Op{
-		{Kind: store.KindSet, Tenant: "t", Name: "c"},
-		{Kind: store.KindAddItem, Tenant: "t", Name: "s", Member: "a"},
-		{Kind: store.KindSetField, Tenant: "t", Name: "h", Member: "f"},
+		{Kind: store.OpSet, Tenant: "t", Name: "c"},
+		{Kind: store.OpAddItem, Tenant: "t", Name: "s", Member: "a"},
+		{Kind: store.OpSetField, Tenant: "t", Name: "h", Member: "f"},
 	}
 	b.Do(context.Background(), ops, nil, make([]store.Result, len(ops)))
 }
@@ -276,12 +276,12 @@ func checkAccess(t *testing.T, allowing, denying securedServer, route *route, c 
 func TestMistakesInRouteTable(t *testing.T) {
 	s := newUntouchableServer(t, authtest.New(t))
 	names := nameAPI{executor: s.executor}
-	set := handleWrite(names, store.KindSet, (*putJSON).apply)
+	set := handleWrite(names, store.OpSet, (*putJSON).apply)
 	s.handler = s.newHandler([]route{
 		{method: "GET", path: "/none", handler: handleHealth, undocumented: true},
 		{method: "PUT", path: "/weak/{tenant}/{name}", rule: auth.AnyToken, handler: set, undocumented: true},
 		{method: "GET", path: "/weak/{tenant}", rule: auth.AnyToken, handler: names.handleList(store.ListNames, 0), undocumented: true},
-		{method: "GET", path: "/public/{tenant}/{name}", rule: auth.Public, handler: names.handleRead(store.KindGet), undocumented: true},
+		{method: "GET", path: "/public/{tenant}/{name}", rule: auth.Public, handler: names.handleRead(store.OpGet), undocumented: true},
 	})
 	for _, row := range []struct {
 		caller, method, path string

@@ -107,7 +107,7 @@ func assignHeaderOrdinals(ops []store.Op, hasOwnID []bool, headerID store.Reques
 func keepOrderOnRetry(ops []store.Op) {
 	writtenLater := make(map[idScope]bool) // has no entry for exempt names
 	for _, op := range ops {
-		if op.Kind != store.KindAdd && !op.ID().IsZero() {
+		if op.Kind != store.OpAdd && !op.ID().IsZero() {
 			writtenLater[idScope{op.Tenant, op.Name}] = false
 		}
 	}

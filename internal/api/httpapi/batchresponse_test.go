@@ -47,7 +47,7 @@ func TestEncodeResults(t *testing.T) {
 		for i := range ops {
 			ops[i].Kind = wire.BatchKinds[random.IntN(len(wire.BatchKinds))]
 			r := store.Result{
-				Replayed: random.IntN(2) == 0, Existed: random.IntN(2) == 0, Changed: random.IntN(2) == 0, Kind: store.NameKind(random.IntN(4)),
+				Replayed: random.IntN(2) == 0, Existed: random.IntN(2) == 0, Changed: random.IntN(2) == 0, Type: store.NameType(random.IntN(4)),
 				Value: quipu.NewDecimal(number(), fractions[random.IntN(len(fractions))]),
 				Old:   quipu.NewDecimal(number(), fractions[random.IntN(len(fractions))]), MemberExisted: random.IntN(2) == 0,
 				Revision: random.Uint64(), ExpireAt: number(), Now: number(),

@@ -110,7 +110,7 @@ func parseEvents(ctx context.Context, gate *decodeGate, body []byte, op *store.O
 }
 
 func (a usageAPI) handlePostEvents(w http.ResponseWriter, r *http.Request) error {
-	op, err := opFromPath(r, store.KindAdd)
+	op, err := opFromPath(r, store.OpAdd)
 	if err != nil {
 		return err
 	}

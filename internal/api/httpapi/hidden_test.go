@@ -53,7 +53,7 @@ func TestHiddenSums(t *testing.T) {
 	s := newSecuredServer(t, authtest.New(t), func(cfg *Config) {
 		var list store.FieldList
 		list.Add([]byte("f"), store.Cell{Index: 3, Value: quipu.Int(42)})
-		ops := []store.Op{list.Op(store.KindAddCells, "t", naming.HiddenPrefix+"sums")}
+		ops := []store.Op{list.Op(store.OpAddCells, "t", naming.HiddenPrefix+"sums")}
 		cfg.Backend.Do(t.Context(), ops, nil, make([]store.Result, 1))
 	})
 	for _, step := range []struct{ op, want string }{

@@ -31,7 +31,7 @@ func parseItems(ctx context.Context, gate *decodeGate, body []byte, id store.Req
 		if item.ID == "" || item.Tenant == "" {
 			return errValueMissing
 		}
-		op := store.Op{Kind: store.KindAddItem, Tenant: item.Tenant, Name: quipu.DefaultItemSet, Member: item.ID}
+		op := store.Op{Kind: store.OpAddItem, Tenant: item.Tenant, Name: quipu.DefaultItemSet, Member: item.ID}
 		if !id.IsZero() {
 			op.Options = &store.Options{ID: id}
 		}
@@ -95,7 +95,7 @@ func (a batchAPI) handlePostItems(w http.ResponseWriter, r *http.Request) error 
 }
 
 func (a batchAPI) handleCountTenantItems(w http.ResponseWriter, r *http.Request) error {
-	op := store.Op{Kind: store.KindCount, Tenant: r.PathValue("tenant"), Name: quipu.DefaultItemSet}
+	op := store.Op{Kind: store.OpCount, Tenant: r.PathValue("tenant"), Name: quipu.DefaultItemSet}
 	if err := op.Validate(); err != nil {
 		return err
 	}

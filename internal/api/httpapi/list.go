@@ -19,11 +19,11 @@ const defaultPageSize = 100
 
 // parseListRequest parses the path and pagination parameters of a list request, and reserves the memory
 // for the page.
-func parseListRequest(r *http.Request, target store.ListTarget, kind store.NameKind) (store.ListRequest, error) {
+func parseListRequest(r *http.Request, target store.ListTarget, kind store.NameType) (store.ListRequest, error) {
 	q := r.URL.Query()
 	req := store.ListRequest{
 		Target: target, Tenant: r.PathValue("tenant"), Name: r.PathValue("name"),
-		Prefix: q.Get("prefix"), Kind: kind, Limit: defaultPageSize,
+		Prefix: q.Get("prefix"), Type: kind, Limit: defaultPageSize,
 	}
 	if q.Has("limit") {
 		text := q.Get("limit")
@@ -50,7 +50,7 @@ func parseListRequest(r *http.Request, target store.ListTarget, kind store.NameK
 }
 
 // listRoute returns a route that lists a tenant's names of the given kind, or the items or fields of one such name.
-func (a nameAPI) listRoute(target store.ListTarget, kind store.NameKind) route {
+func (a nameAPI) listRoute(target store.ListTarget, kind store.NameType) route {
 	emptyPage := newListResponse(target, kind, store.ListPage{}, wire.Stale{})
 	r := route{rule: auth.TenantRead, handler: a.handleList(target, kind), query: pageQuery, response: emptyPage}
 	if target == store.ListItems {
@@ -59,11 +59,11 @@ func (a nameAPI) listRoute(target store.ListTarget, kind store.NameKind) route {
 	return r
 }
 
-func (a nameAPI) handleList(target store.ListTarget, kind store.NameKind) handlerFunc {
+func (a nameAPI) handleList(target store.ListTarget, kind store.NameType) handlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) error {
 		req, err := parseListRequest(r, target, kind)
 		// A page of a tenant's data counts as this one operation.
-		stat := store.Op{Kind: store.KindStat, Tenant: req.Tenant, Name: req.Name, Options: &store.Options{RequireKind: kind}}
+		stat := store.Op{Kind: store.OpStat, Tenant: req.Tenant, Name: req.Name, Options: &store.Options{RequireType: kind}}
 		switch {
 		case err != nil:
 		case target == store.ListNames:
@@ -116,7 +116,7 @@ type (
 	}
 )
 
-func newListResponse(target store.ListTarget, kind store.NameKind, page store.ListPage, age wire.Stale) any {
+func newListResponse(target store.ListTarget, kind store.NameType, page store.ListPage, age wire.Stale) any {
 	rest := wire.Page{Stale: age}
 	if page.More {
 		rest.Cursor = base64.RawURLEncoding.EncodeToString([]byte(page.After))
@@ -137,13 +137,13 @@ func newListResponse(target store.ListTarget, kind store.NameKind, page store.Li
 	switch {
 	case target == store.ListTenants:
 		return tenantsJSON{convertEntries(page, name), rest}
-	case target == store.ListItems && kind == store.KindHash:
+	case target == store.ListItems && kind == store.TypeHash:
 		return fieldsJSON{convertEntries(page, field), rest}
 	case target == store.ListItems:
 		return itemsJSON{convertEntries(page, name), rest}
-	case kind == store.KindHash:
+	case kind == store.TypeHash:
 		return hashesJSON{convertEntries(page, hash), rest}
-	case kind == store.KindItems:
+	case kind == store.TypeSet:
 		return setsJSON{convertEntries(page, set), rest}
 	default:
 		return countersJSON{convertEntries(page, counter), rest}

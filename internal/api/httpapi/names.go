@@ -25,17 +25,17 @@ func (a nameAPI) counterRoutes() []route {
 	const counters, counter = tenantPath + "/counters", tenantPath + "/counters/{name}"
 	return tagged("counters",
 		endpoint("POST", counter+"/add", "addToCounter", "Add to a counter. A new counter starts at 0.",
-			writeRoute(a, store.KindAdd, (*addJSON).apply)),
+			writeRoute(a, store.OpAdd, (*addJSON).apply)),
 		endpoint("POST", counter+"/reset", "resetCounter", "Set a counter to 0 and return its previous value.",
-			writeRoute(a, store.KindReset, (*resetJSON).apply)),
+			writeRoute(a, store.OpReset, (*resetJSON).apply)),
 		endpoint("GET", counter, "getCounter", "Read a counter.",
-			a.readRoute(store.KindGet, counterResponseJSON{})),
+			a.readRoute(store.OpGet, counterResponseJSON{})),
 		endpoint("PUT", counter, "setCounter", "Set a counter.",
-			writeRoute(a, store.KindSet, (*putJSON).apply)),
+			writeRoute(a, store.OpSet, (*putJSON).apply)),
 		endpoint("DELETE", counter, "deleteCounter", "Delete a counter.",
-			a.deleteRoute(store.KindCounter)),
+			a.deleteRoute(store.TypeCounter)),
 		endpoint("GET", counters, "listCounters", "List counters, sorted by name.",
-			a.listRoute(store.ListNames, store.KindCounter)),
+			a.listRoute(store.ListNames, store.TypeCounter)),
 	)
 }
 
@@ -43,21 +43,21 @@ func (a nameAPI) itemSetRoutes() []route {
 	const sets, set = tenantPath + "/sets", tenantPath + "/sets/{name}"
 	return tagged("sets",
 		endpoint("GET", sets, "listSets", "List sets, sorted by name.",
-			a.listRoute(store.ListNames, store.KindItems)),
+			a.listRoute(store.ListNames, store.TypeSet)),
 		endpoint("GET", set+"/items", "listItems", "List the items of a set in sorted order.",
-			a.listRoute(store.ListItems, store.KindItems)),
+			a.listRoute(store.ListItems, store.TypeSet)),
 		endpoint("POST", set+"/items", "addItems", "Atomically add items to a set (up to 512 KiB with a table store). Duplicates count once.",
 			route{rule: auth.TenantWrite, handler: a.handleAddItems, request: addItemsJSON{}, response: addItemsResponseJSON{}, writes: true}),
 		endpoint("PUT", set+"/items/{item}", "addItem", "Add one item.",
-			writeRoute(a, store.KindAddItem, noBody)),
+			writeRoute(a, store.OpAddItem, noBody)),
 		endpoint("DELETE", set+"/items/{item}", "removeItem", "Remove one item.",
-			writeRoute(a, store.KindRemoveItem, noBody)),
+			writeRoute(a, store.OpRemoveItem, noBody)),
 		endpoint("GET", set+"/items/{item}", "hasItem", "Check whether an item is in the set.",
-			a.readRoute(store.KindHasItem, memberJSON{})),
+			a.readRoute(store.OpHasItem, memberJSON{})),
 		endpoint("GET", set+"/count", "countItems", "Count a set's distinct items.",
-			a.readRoute(store.KindCount, countJSON{})),
+			a.readRoute(store.OpCount, countJSON{})),
 		endpoint("DELETE", set, "deleteSet", "Delete a set.",
-			a.deleteRoute(store.KindItems)),
+			a.deleteRoute(store.TypeSet)),
 	)
 }
 
@@ -66,26 +66,26 @@ func (a nameAPI) hashRoutes() []route {
 	const field = hash + "/fields/{field}"
 	return tagged("hashes",
 		endpoint("GET", hashes, "listHashes", "List hashes with their numbers of fields, sorted by name.",
-			a.listRoute(store.ListNames, store.KindHash)),
+			a.listRoute(store.ListNames, store.TypeHash)),
 		endpoint("GET", hash+"/fields", "listFields", "List the fields of a hash with their values, sorted by name.",
-			a.listRoute(store.ListItems, store.KindHash)),
+			a.listRoute(store.ListItems, store.TypeHash)),
 		endpoint("POST", field+"/add", "addToField", "Add to a field. A new field starts at 0.",
-			writeRoute(a, store.KindAddField, (*addFieldJSON).apply)),
+			writeRoute(a, store.OpAddField, (*addFieldJSON).apply)),
 		endpoint("GET", field, "getField", "Read a field.",
-			a.readRoute(store.KindGetField, fieldResponseJSON{})),
+			a.readRoute(store.OpGetField, fieldResponseJSON{})),
 		endpoint("PUT", field, "setField", "Set a field.",
-			writeRoute(a, store.KindSetField, (*putFieldJSON).apply)),
+			writeRoute(a, store.OpSetField, (*putFieldJSON).apply)),
 		endpoint("DELETE", field, "removeField", "Remove a field. Removing the last field deletes the hash.",
-			writeRoute(a, store.KindRemoveField, noBody)),
+			writeRoute(a, store.OpRemoveField, noBody)),
 		endpoint("DELETE", hash, "deleteHash", "Delete a hash.",
-			a.deleteRoute(store.KindHash)),
+			a.deleteRoute(store.TypeHash)),
 	)
 }
 
 func (a nameAPI) tenantRoutes() []route {
 	return tagged("tenants",
 		endpoint("GET", "/v1/tenants", "listTenants", "List tenants.",
-			route{rule: auth.AnyToken, handler: a.handleList(store.ListTenants, store.KindNone), query: pageQuery, response: tenantsJSON{}}),
+			route{rule: auth.AnyToken, handler: a.handleList(store.ListTenants, store.TypeNone), query: pageQuery, response: tenantsJSON{}}),
 		endpoint("DELETE", tenantPath, "dropTenant", "Delete all data of a tenant, including its usage history, quotas and time zone.",
 			route{rule: auth.TenantAdmin, handler: a.handleDropTenant, response: writeResponseJSON{}, writes: true, noPreconditions: true}),
 	)
@@ -109,7 +109,7 @@ func tagged(tag string, routes ...route) []route {
 func writeRoute[Body any](a nameAPI, kind store.Kind, apply func(*Body, *store.Op) error) route {
 	r := route{
 		rule: auth.TenantWrite, handler: handleWrite(a, kind, apply), response: writeResponseJSON{},
-		writes: true, etag: kind != store.KindDelete,
+		writes: true, etag: kind != store.OpDelete,
 	}
 	if reflect.TypeFor[Body]().NumField() > 0 {
 		r.request = *new(Body)
@@ -118,9 +118,9 @@ func writeRoute[Body any](a nameAPI, kind store.Kind, apply func(*Body, *store.O
 }
 
 // deleteRoute returns a route that deletes a name only if it has the given kind.
-func (a nameAPI) deleteRoute(kind store.NameKind) route {
-	return writeRoute(a, store.KindDelete, func(_ *struct{}, op *store.Op) error {
-		op.Options.RequireKind = kind
+func (a nameAPI) deleteRoute(kind store.NameType) route {
+	return writeRoute(a, store.OpDelete, func(_ *struct{}, op *store.Op) error {
+		op.Options.RequireType = kind
 		return nil
 	})
 }
@@ -129,9 +129,9 @@ func (a nameAPI) deleteRoute(kind store.NameKind) route {
 func (a nameAPI) readRoute(kind store.Kind, response any) route {
 	r := route{
 		rule: auth.TenantRead, handler: a.handleRead(kind), query: readQuery, response: response,
-		etag: kind == store.KindGet || kind == store.KindGetField, errorStatuses: []int{http.StatusConflict},
+		etag: kind == store.OpGet || kind == store.OpGetField, errorStatuses: []int{http.StatusConflict},
 	}
-	if kind != store.KindCount {
+	if kind != store.OpCount {
 		r.errorStatuses = append(r.errorStatuses, http.StatusNotFound)
 	}
 	return r
@@ -158,7 +158,7 @@ func handleWrite[Body any](a nameAPI, kind store.Kind, apply func(*Body, *store.
 		}
 		res := &results[0]
 		a.setIdempotencyHeaders(w, op.ID(), res.Replayed)
-		if res.Kind != store.KindNone {
+		if res.Type != store.TypeNone {
 			setETag(w, res.Revision)
 		}
 		return writeRawJSON(w, http.StatusOK, newWriteResponse(&op, res).encode(wantsQuotedInts(r)))
@@ -168,15 +168,15 @@ func handleWrite[Body any](a nameAPI, kind store.Kind, apply func(*Body, *store.
 func newWriteResponse(op *store.Op, r *store.Result) writeResponseJSON {
 	resp := writeResponseJSON{Value: r.Value, Revision: r.Revision, Replayed: r.Replayed}
 	switch op.Kind {
-	case store.KindAdd, store.KindAddField:
+	case store.OpAdd, store.OpAddField:
 		resp.Applied = r.Delta()
-	case store.KindReset, store.KindSet, store.KindDelete, store.KindSetField, store.KindRemoveField:
+	case store.OpReset, store.OpSet, store.OpDelete, store.OpSetField, store.OpRemoveField:
 		resp.Old = &r.Old
 	}
 	switch op.Kind {
-	case store.KindAddItem, store.KindRemoveItem, store.KindRemoveField, store.KindExpire, store.KindReset, store.KindDelete:
+	case store.OpAddItem, store.OpRemoveItem, store.OpRemoveField, store.OpExpire, store.OpReset, store.OpDelete:
 		resp.Changed = &r.Changed
-	case store.KindAddField, store.KindSetField:
+	case store.OpAddField, store.OpSetField:
 		resp.Changed = new(r.Changed && !r.MemberExisted)
 	}
 	resp.TTLMs = ttl(r.ExpireAt, r.Now)
@@ -199,10 +199,10 @@ func (a nameAPI) handleDropTenant(w http.ResponseWriter, r *http.Request) error 
 	if a.allowFlush == nil || !a.allowFlush() {
 		return forbidden("deleting tenants is disabled on this node (--flush=off)")
 	}
-	return handleWrite(a, store.KindDropTenant, noBody)(w, r)
+	return handleWrite(a, store.OpDropTenant, noBody)(w, r)
 }
 
-// handleRead returns the handler for KindGet, KindGetField, KindHasItem or KindCount.
+// handleRead returns the handler for OpGet, OpGetField, OpHasItem or OpCount.
 func (a nameAPI) handleRead(kind store.Kind) handlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) error {
 		op, err := opFromPath(r, kind)
@@ -217,20 +217,20 @@ func (a nameAPI) handleRead(kind store.Kind) handlerFunc {
 			return err
 		}
 		switch kind {
-		case store.KindGet:
+		case store.OpGet:
 			if !res.Existed {
 				return notFound(age, "counter %q not found in tenant %q", op.Name, op.Tenant)
 			}
 			setETag(w, res.Revision)
 			counter := quipu.Counter{Name: op.Name, Value: res.Value, Revision: res.Revision, TTLMs: ttl(res.ExpireAt, res.Now)}
 			return writeJSON(w, r, counterResponseJSON{counter, age})
-		case store.KindGetField:
+		case store.OpGetField:
 			if !res.MemberExisted {
 				return notFound(age, "field %q not found in hash %q of tenant %q", op.Member, op.Name, op.Tenant)
 			}
 			setETag(w, res.Revision)
 			return writeJSON(w, r, fieldResponseJSON{quipu.Field{Name: op.Member, Value: res.Value}, age})
-		case store.KindHasItem:
+		case store.OpHasItem:
 			if !res.MemberExisted {
 				return notFound(age, "item %q not found in set %q of tenant %q", op.Member, op.Name, op.Tenant)
 			}
@@ -244,7 +244,7 @@ func (a nameAPI) handleRead(kind store.Kind) handlerFunc {
 // handleAddItems atomically adds several items to one set.
 func (a nameAPI) handleAddItems(w http.ResponseWriter, r *http.Request) error {
 	var body addItemsJSON
-	base, err := parseWrite(w, r, store.KindAddItem, &body)
+	base, err := parseWrite(w, r, store.OpAddItem, &body)
 	if err != nil {
 		return err
 	}

@@ -147,7 +147,7 @@ func (a otlpAPI) decodeOTLP(r *http.Request, tenant string, e otlp.Encoding, bod
 		if err := c.reserve(size); err != nil || size < smallBytes {
 			return err
 		}
-		return ticket.pace(r.Context(), decodeSlice, &store.Op{Kind: store.KindAdd, Tenant: tenant})
+		return ticket.pace(r.Context(), decodeSlice, &store.Op{Kind: store.OpAdd, Tenant: tenant})
 	})
 	if err != nil {
 		return nil, err

@@ -143,7 +143,7 @@ func resultProblem(limits *limit.Tenants, op *store.Op, r *store.Result) *proble
 	case quipu.CodeTooManyNames:
 		p.Detail = limits.TooManyNames(op.Tenant)
 	case quipu.CodeWrongKind, quipu.CodeOverflow, quipu.CodeOutOfBounds, quipu.CodePrecondition, quipu.CodeNotInteger:
-		if r.Kind == store.KindCounter || r.Kind == store.KindHash && op.Kind.Accepts(store.ArgField) || !r.Existed {
+		if r.Type == store.TypeCounter || r.Type == store.TypeHash && op.Kind.Accepts(store.ArgField) || !r.Existed {
 			p.Value = &r.Value
 		}
 		if r.Existed {

@@ -123,7 +123,7 @@ type (
 )
 
 func (a quotaAPI) handleGetReservation(w http.ResponseWriter, r *http.Request) error {
-	return a.serveQuota(w, r, store.KindGet, func(ctx context.Context, tenant string) (any, error) {
+	return a.serveQuota(w, r, store.OpGet, func(ctx context.Context, tenant string) (any, error) {
 		return a.quotas.Reservation(ctx, tenant, r.PathValue("id"))
 	})
 }
@@ -146,7 +146,7 @@ func (a quotaAPI) handleCheckQuota(w http.ResponseWriter, r *http.Request) error
 	if query.Has("startDate") && fields.StartDate == "" {
 		return quipu.Invalid("startDate", "must not be empty; omit it or provide a value")
 	}
-	return a.serveQuota(w, r, store.KindGet, func(ctx context.Context, tenant string) (any, error) {
+	return a.serveQuota(w, r, store.OpGet, func(ctx context.Context, tenant string) (any, error) {
 		return a.quotas.Check(ctx, tenant, q)
 	})
 }
@@ -184,7 +184,7 @@ func parseMinShare(r *http.Request) (quipu.Decimal, error) {
 }
 
 func (a quotaAPI) handleListQuotas(w http.ResponseWriter, r *http.Request) error {
-	req, err := parseListRequest(r, store.ListHiddenNames, store.KindNone)
+	req, err := parseListRequest(r, store.ListHiddenNames, store.TypeNone)
 	if err != nil {
 		return err
 	}
@@ -199,18 +199,18 @@ func (a quotaAPI) handleListQuotas(w http.ResponseWriter, r *http.Request) error
 	if err := connOf(r).reserve(reads * quotaReadBytes); err != nil {
 		return err
 	}
-	return a.serveQuota(w, r, store.KindStat, func(ctx context.Context, _ string) (any, error) {
+	return a.serveQuota(w, r, store.OpStat, func(ctx context.Context, _ string) (any, error) {
 		quotas, next, err := a.quotas.List(ctx, req, minShare)
 		return quotasJSON{quotas, pageBefore(next)}, err
 	})
 }
 
 func (a quotaAPI) handleListReservations(w http.ResponseWriter, r *http.Request) error {
-	req, err := parseListRequest(r, store.ListHiddenNames, store.KindNone)
+	req, err := parseListRequest(r, store.ListHiddenNames, store.TypeNone)
 	if err != nil {
 		return err
 	}
-	return a.serveQuota(w, r, store.KindStat, func(ctx context.Context, _ string) (any, error) {
+	return a.serveQuota(w, r, store.OpStat, func(ctx context.Context, _ string) (any, error) {
 		open, next, err := a.quotas.ListReservations(ctx, req)
 		return reservationsJSON{open, pageBefore(next)}, err
 	})
@@ -270,7 +270,7 @@ func (a quotaAPI) handleScrapeQuotas(w http.ResponseWriter, r *http.Request) err
 		return err
 	}
 	for more := true; more; more = req.After != "" {
-		if err := a.serveTenant(r.WithContext(ctx), store.KindStat, readPage); err != nil {
+		if err := a.serveTenant(r.WithContext(ctx), store.OpStat, readPage); err != nil {
 			return err
 		}
 	}

@@ -319,7 +319,7 @@ func consumption(result *quota.Result) *quipu.Consumption {
 
 // execute admits valid requests as one write each, and commits them.
 func (a quotaAPI) execute(r *http.Request, requests ...quota.Request) ([]quota.Result, error) {
-	op, err := opFromPath(r, store.KindAdd)
+	op, err := opFromPath(r, store.OpAdd)
 	if err != nil {
 		return nil, err
 	}

@@ -61,7 +61,7 @@ func (a scrapeAPI) handleScrape(w http.ResponseWriter, r *http.Request) error {
 		return err
 	}
 	// As in a listing, each page counts as one operation.
-	pages := slices.Repeat([]store.Op{{Kind: store.KindStat, Tenant: req.Tenant}}, 1+req.ExpectedNames/limit.ListPage)
+	pages := slices.Repeat([]store.Op{{Kind: store.OpStat, Tenant: req.Tenant}}, 1+req.ExpectedNames/limit.ListPage)
 	if err := a.admit(r, pages...); err != nil {
 		return err
 	}

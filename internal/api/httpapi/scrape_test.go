@@ -79,7 +79,7 @@ func TestScrapeMemory(t *testing.T) {
 	for first := 0; first < 2*series; first += 1000 {
 		ops := make([]store.Op, 1000)
 		for i := range ops {
-			ops[i] = store.Op{Kind: store.KindAdd, Tenant: "t", Name: fmt.Sprint("m", first/series, padding, first+i)}
+			ops[i] = store.Op{Kind: store.OpAdd, Tenant: "t", Name: fmt.Sprint("m", first/series, padding, first+i)}
 		}
 		s.cfg.Backend.Do(t.Context(), ops, nil, make([]store.Result, len(ops)))
 	}

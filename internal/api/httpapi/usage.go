@@ -119,7 +119,7 @@ func (a usageAPI) newReporter(r *http.Request, tenant string) *usage.Reporter {
 }
 
 func (a usageAPI) handleUsage(w http.ResponseWriter, r *http.Request) error {
-	return a.serveTenant(r, store.KindStat, func(ctx context.Context, tenant string) error {
+	return a.serveTenant(r, store.OpStat, func(ctx context.Context, tenant string) error {
 		params := r.URL.Query()
 		format := params.Get("format")
 		if params.Has("format") && format != "json" && format != "csv" {
@@ -148,7 +148,7 @@ func (a usageAPI) handleCloseUsage(w http.ResponseWriter, r *http.Request) error
 	if err := decode(w, r, &body); err != nil {
 		return err
 	}
-	return a.serveTenant(r, store.KindSet, func(ctx context.Context, tenant string) error {
+	return a.serveTenant(r, store.OpSet, func(ctx context.Context, tenant string) error {
 		calendar, err := usage.Close(ctx, a.backend, a.metering, tenant, body.Before)
 		if errors.Is(err, quipu.ErrPrecondition) {
 			return conflictProblem(err)
@@ -167,7 +167,7 @@ func conflictProblem(err error) error {
 }
 
 func (a usageAPI) handleEraseSubject(w http.ResponseWriter, r *http.Request) error {
-	return a.serveTenant(r, store.KindDelete, func(ctx context.Context, tenant string) error {
+	return a.serveTenant(r, store.OpDelete, func(ctx context.Context, tenant string) error {
 		subject := r.PathValue("subject")
 		if err := usage.Erase(ctx, a.backend, a.metering, tenant, subject); err != nil {
 			return err
@@ -177,8 +177,8 @@ func (a usageAPI) handleEraseSubject(w http.ResponseWriter, r *http.Request) err
 }
 
 func (a usageAPI) handleUsageNames(w http.ResponseWriter, r *http.Request) error {
-	return a.serveTenant(r, store.KindStat, func(ctx context.Context, tenant string) error {
-		req, err := parseListRequest(r, store.ListNames, store.KindNone)
+	return a.serveTenant(r, store.OpStat, func(ctx context.Context, tenant string) error {
+		req, err := parseListRequest(r, store.ListNames, store.TypeNone)
 		if err != nil {
 			return err
 		}
@@ -195,7 +195,7 @@ func (a usageAPI) handleUsageNames(w http.ResponseWriter, r *http.Request) error
 }
 
 func (a usageAPI) handleGetTimeZone(w http.ResponseWriter, r *http.Request) error {
-	return a.serveTenant(r, store.KindStat, func(ctx context.Context, tenant string) error {
+	return a.serveTenant(r, store.OpStat, func(ctx context.Context, tenant string) error {
 		calendar, err := metering.ReadCalendar(ctx, a.backend, a.metering, tenant)
 		if err != nil {
 			return err
@@ -213,7 +213,7 @@ func (a usageAPI) handleSetTimeZone(w http.ResponseWriter, r *http.Request) erro
 	if err != nil {
 		return err
 	}
-	return a.serveTenant(r, store.KindSet, func(ctx context.Context, tenant string) error {
+	return a.serveTenant(r, store.OpSet, func(ctx context.Context, tenant string) error {
 		calendar, err := metering.FixCalendar(ctx, a.backend, &metering.Config{TimeZone: body.TimeZone}, tenant)
 		switch {
 		case err != nil:

@@ -103,9 +103,9 @@ func (d *dispatcher) planAudited(c *command, args [][]byte) string {
 func (d *dispatcher) auditFlushes() {
 	for i := range d.burst.sub.Ops {
 		switch op := &d.burst.sub.Ops[i]; op.Kind {
-		case store.KindDropTenant:
+		case store.OpDropTenant:
 			d.client.caller.Audit("flushdb", op.Tenant, d.burst.sub.Results[i].Code.String())
-		case store.KindDropAll:
+		case store.OpDropAll:
 			d.client.caller.Audit("flushall", "", d.burst.sub.Results[i].Code.String())
 		}
 	}

@@ -103,7 +103,7 @@ func (h *callHost) execute(args [][]byte) (errText string) {
 		switch op := &sub.Ops[i]; {
 		case !h.isDeclared(op.Name):
 			return undeclaredKey(op.Name)
-		case op.Kind == store.KindRename && !h.isDeclared(op.Options.NewName):
+		case op.Kind == store.OpRename && !h.isDeclared(op.Options.NewName):
 			return undeclaredKey(op.Options.NewName)
 		}
 	}

@@ -15,7 +15,7 @@ func planAdd(p *planner, k []byte, delta int64) string {
 		return errText
 	}
 	p.burst.replyToAdd()
-	p.addOp(store.Op{Kind: store.KindAdd, Name: name, Value: quipu.Int(delta), IntegerOnly: true})
+	p.addOp(store.Op{Kind: store.OpAdd, Name: name, Value: quipu.Int(delta), IntegerOnly: true})
 	return ""
 }
 
@@ -61,7 +61,7 @@ func planIncrByFloat(p *planner, args [][]byte) string {
 	if errText != "" {
 		return errText
 	}
-	return p.planSingle(store.Op{Kind: store.KindAdd, Name: name, Value: delta}, renderSum)
+	return p.planSingle(store.Op{Kind: store.OpAdd, Name: name, Value: delta}, renderSum)
 }
 
 // parseExpiry parses the argument of the option "ex", "px", "exat" or "pxat". The command name is used
@@ -152,11 +152,11 @@ func planSet(p *planner, args [][]byte) string {
 	}
 	r := reply{render: renderSet, first: len(p.burst.sub.Ops), count: 1}
 	if get {
-		opts.RequireKind = store.KindCounter
+		opts.RequireType = store.TypeCounter
 		r.flags = flagGet
 	}
 	p.burst.addReply(r)
-	p.addOp(store.Op{Kind: store.KindSet, Name: name, Value: value, Options: opts})
+	p.addOp(store.Op{Kind: store.OpSet, Name: name, Value: value, Options: opts})
 	return ""
 }
 
@@ -164,7 +164,7 @@ func renderSet(rd *renderer, r *reply, results []store.Result) {
 	res := &results[r.first]
 	get := r.flags&flagGet != 0
 	switch {
-	case get && res.Existed && res.Kind != store.KindCounter && res.Code == quipu.CodePrecondition:
+	case get && res.Existed && res.Type != store.TypeCounter && res.Code == quipu.CodePrecondition:
 		rd.out.error(errWrongType)
 	case res.Code != quipu.CodeOK && res.Code != quipu.CodePrecondition:
 		rd.out.error(rd.failureText(res.Code, r))
@@ -221,10 +221,10 @@ func planGetEx(p *planner, args [][]byte) string {
 		}
 	}
 	if expiry.Mode == store.ExpiryKeep {
-		return p.planSingle(store.Op{Kind: store.KindGet, Name: name}, renderGet)
+		return p.planSingle(store.Op{Kind: store.OpGet, Name: name}, renderGet)
 	}
-	o := &store.Options{Expiry: expiry, RequireKind: store.KindCounter}
-	return p.planSingle(store.Op{Kind: store.KindExpire, Name: name, Options: o}, renderGet)
+	o := &store.Options{Expiry: expiry, RequireType: store.TypeCounter}
+	return p.planSingle(store.Op{Kind: store.OpExpire, Name: name, Options: o}, renderGet)
 }
 
 // planSetPairs plans a set operation with the options o for each key-value pair in args.
@@ -242,7 +242,7 @@ func planSetPairs(p *planner, args [][]byte, o *store.Options, render renderFunc
 		if errText != "" {
 			return errText
 		}
-		p.addOp(store.Op{Kind: store.KindSet, Name: name, Value: value, Options: o})
+		p.addOp(store.Op{Kind: store.OpSet, Name: name, Value: value, Options: o})
 	}
 	return ""
 }
@@ -267,7 +267,7 @@ func planIncrEx(p *planner, args [][]byte) string {
 		return errText
 	}
 	opts := &store.Options{}
-	op := store.Op{Kind: store.KindAdd, Name: name, Value: quipu.Int(1), IntegerOnly: true, Options: opts}
+	op := store.Op{Kind: store.OpAdd, Name: name, Value: quipu.Int(1), IntegerOnly: true, Options: opts}
 	var delta, lower, upper []byte // parsed last, because BYFLOAT may follow the bounds
 	var value *quipu.Decimal       // where to store delta; nil without one
 	enx := false

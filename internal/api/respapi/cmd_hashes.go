@@ -15,7 +15,7 @@ func planHSet(o *store.Options, render renderFunc) planFunc {
 		}
 		p.expectOps(len(args)/2-1, render)
 		for i := 2; i < len(args); i += 2 {
-			op, errText := fieldWrite(p, store.KindSetField, args[1], args[i])
+			op, errText := fieldWrite(p, store.OpSetField, args[1], args[i])
 			if errText != "" {
 				return errText
 			}
@@ -43,7 +43,7 @@ func planHIncrBy(p *planner, args [][]byte) string {
 	if !ok {
 		return errNotInteger
 	}
-	op, errText := fieldWrite(p, store.KindAddField, args[1], args[2])
+	op, errText := fieldWrite(p, store.OpAddField, args[1], args[2])
 	if errText != "" {
 		return errText
 	}
@@ -65,7 +65,7 @@ func planHIncrByFloat(p *planner, args [][]byte) string {
 	if errText != "" {
 		return errText
 	}
-	op, errText := fieldWrite(p, store.KindAddField, args[1], args[2])
+	op, errText := fieldWrite(p, store.OpAddField, args[1], args[2])
 	if errText != "" {
 		return errText
 	}

@@ -43,13 +43,13 @@ func renderMSetNX(rd *renderer, r *reply, results []store.Result) {
 
 // typeNames holds the Redis type of each kind of name.
 var typeNames = []string{
-	store.KindNone:    "none",
-	store.KindCounter: "string",
-	store.KindItems:   "set",
-	store.KindHash:    "hash",
+	store.TypeNone:    "none",
+	store.TypeCounter: "string",
+	store.TypeSet:     "set",
+	store.TypeHash:    "hash",
 }
 
-func typeName(k store.NameKind) string { return typeNames[k] }
+func typeName(k store.NameType) string { return typeNames[k] }
 
 // planRename implements RENAME, and RENAMENX, which has a precondition.
 func planRename(precondition store.PreconditionKind, render renderFunc) planFunc {
@@ -63,7 +63,7 @@ func planRename(precondition store.PreconditionKind, render renderFunc) planFunc
 			return errText
 		}
 		o := &store.Options{NewName: newName, If: store.Precondition{Kind: precondition}}
-		return p.planSingle(store.Op{Kind: store.KindRename, Name: name, Options: o}, render)
+		return p.planSingle(store.Op{Kind: store.OpRename, Name: name, Options: o}, render)
 	}
 }
 
@@ -150,7 +150,7 @@ func planExpire(unitMs int64, absolute bool) planFunc {
 			return errText
 		}
 		o := &store.Options{Expiry: expiry}
-		return p.planSingle(store.Op{Kind: store.KindExpire, Name: name, Options: o}, renderChanged)
+		return p.planSingle(store.Op{Kind: store.OpExpire, Name: name, Options: o}, renderChanged)
 	}
 }
 
@@ -163,7 +163,7 @@ const (
 // planTTL implements TTL and its variants. unitMs is the reply's unit in milliseconds, and absolute is
 // true if the reply is a Unix time rather than a duration.
 func planTTL(unitMs int64, absolute bool) planFunc {
-	return perKey(store.KindStat, nil, renderOne(func(w *writer, res *store.Result) {
+	return perKey(store.OpStat, nil, renderOne(func(w *writer, res *store.Result) {
 		ms := res.ExpireAt
 		if !absolute {
 			ms = max(ms-res.Now, 1)
@@ -207,14 +207,14 @@ func planFlushDB(d *dispatcher, args [][]byte) string {
 	if errText := d.client.db.checkWritable(); errText != "" {
 		return errText
 	}
-	return d.planner.planSingle(store.Op{Kind: store.KindDropTenant}, renderOK)
+	return d.planner.planSingle(store.Op{Kind: store.OpDropTenant}, renderOK)
 }
 
 func planFlushAll(d *dispatcher, args [][]byte) string {
 	if errText := checkFlush(&d.server.cfg, args); errText != "" {
 		return errText
 	}
-	d.planner.planSingle(store.Op{Kind: store.KindDropAll}, renderOK)
+	d.planner.planSingle(store.Op{Kind: store.OpDropAll}, renderOK)
 	ops := d.burst.sub.Ops
 	ops[len(ops)-1].Tenant = "" // addOp set the tenant, but this operation has none
 	return ""

@@ -138,7 +138,7 @@ func runKeys(ctx context.Context, l *lister, args [][]byte) string {
 
 // runList implements a command such as SMEMBERS or HGETALL, which lists a whole key of the given
 // kind. writeHeader starts the reply, given the number of entries.
-func runList(kind store.NameKind, format listFormat, writeHeader func(*writer, int)) listFunc {
+func runList(kind store.NameType, format listFormat, writeHeader func(*writer, int)) listFunc {
 	return func(ctx context.Context, l *lister, args [][]byte) string {
 		req, errText := l.parseListedKey(ctx, args[1], kind)
 		if errText != "" {
@@ -189,13 +189,13 @@ func (l *lister) writeMatches(
 // parseListedKey validates a key and checks that it has the given kind or does not exist. It
 // returns a request for the key's members or fields.
 func (l *lister) parseListedKey(
-	ctx context.Context, b []byte, kind store.NameKind,
+	ctx context.Context, b []byte, kind store.NameType,
 ) (req store.ListRequest, errText string) {
 	name, errText := parseKey(b)
 	if errText != "" {
 		return req, errText
 	}
-	ops := []store.Op{{Kind: store.KindStat, Tenant: l.tenant, Name: name}}
+	ops := []store.Op{{Kind: store.OpStat, Tenant: l.tenant, Name: name}}
 	results := make([]store.Result, 1)
 	if err := l.source.read(ctx, ops, results); err != nil {
 		return req, codeText(store.AsError(err).Code)
@@ -203,10 +203,10 @@ func (l *lister) parseListedKey(
 	switch res := &results[0]; {
 	case res.Code != quipu.CodeOK:
 		return req, codeText(res.Code)
-	case res.Existed && res.Kind != kind:
+	case res.Existed && res.Type != kind:
 		return req, errWrongType
 	}
-	return store.ListRequest{Target: store.ListItems, Name: name, Kind: kind}, ""
+	return store.ListRequest{Target: store.ListItems, Name: name, Type: kind}, ""
 }
 
 func runScan(ctx context.Context, l *lister, args [][]byte) string {
@@ -214,7 +214,7 @@ func runScan(ctx context.Context, l *lister, args [][]byte) string {
 }
 
 // runScanKey implements SSCAN and HSCAN, which list a key of the given kind.
-func runScanKey(kind store.NameKind, format listFormat) listFunc {
+func runScanKey(kind store.NameType, format listFormat) listFunc {
 	return func(ctx context.Context, l *lister, args [][]byte) string {
 		req, errText := l.parseListedKey(ctx, args[1], kind)
 		if errText != "" {
@@ -257,7 +257,7 @@ func (l *lister) scan(
 			}
 		case option == "type" && req.Target == store.ListNames:
 			kind := slices.Index(typeNames, lowerKeyword(options[i+1]))
-			req.Kind = store.NameKind(max(kind, 0))
+			req.Type = store.NameType(max(kind, 0))
 			unsupportedType = kind <= 0
 		default:
 			return errSyntax

@@ -250,7 +250,7 @@ func planCall(p *planner, proc procedure, access writeAccess, keys, head, tail [
 	if len(keys) > limit.CallNames {
 		return fmt.Sprintf("ERR a script, or a transaction that lists a set or a hash, is limited to %d keys", limit.CallNames)
 	}
-	op := store.Op{Kind: store.KindCall}
+	op := store.Op{Kind: store.OpCall}
 	var names [8]string
 	call := store.Call{Names: names[:0]}
 	for _, key := range keys {

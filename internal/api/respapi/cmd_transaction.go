@@ -134,7 +134,7 @@ func planTransaction(d *dispatcher, txn *transaction, watches []store.Watch) str
 	}
 	if len(watches) > 0 {
 		exec.flags |= flagWatched
-		d.planner.addOp(store.Op{Kind: store.KindStat, Name: watches[0].Name})
+		d.planner.addOp(store.Op{Kind: store.OpStat, Name: watches[0].Name})
 		b.sub.Ops[start.ops].Tenant = watches[0].Tenant
 	}
 	b.addReply(exec)
@@ -216,7 +216,7 @@ func runWatch(ctx context.Context, b *barrierContext, args [][]byte) string {
 			return errText
 		}
 		// Copy the name, because the watch outlives the read buffer that the name points into.
-		ops = append(ops, store.Op{Kind: store.KindStat, Tenant: b.client.db.tenant, Name: strings.Clone(name)})
+		ops = append(ops, store.Op{Kind: store.OpStat, Tenant: b.client.db.tenant, Name: strings.Clone(name)})
 	}
 	results := make([]store.Result, len(ops))
 	if err := b.server.cfg.Backend.Read(ctx, ops, results); err != nil {
@@ -318,7 +318,7 @@ func planOnce(d *dispatcher, args [][]byte) string {
 
 // renderReplayed writes a two-element array: 1 for a replay or 0 otherwise, then the command's reply.
 func renderReplayed(rd *renderer, r *reply, results []store.Result) {
-	if rd.burst.sub.Ops[r.first].Kind == store.KindCall && results[r.first].Code != quipu.CodeOK {
+	if rd.burst.sub.Ops[r.first].Kind == store.OpCall && results[r.first].Code != quipu.CodeOK {
 		rd.renderNested(r, results) // client libraries look for NOSCRIPT only at the top level
 		return
 	}

@@ -21,7 +21,7 @@ func deferTails(t *testing.T, b Backend, allowed func() int) Backend {
 	return interceptBackend{b, func(s *pool.Submission) {
 		end, deferrable, allowed := len(s.Ops), 0, allowed()
 		for i, op := range s.Ops {
-			if op.Kind == store.KindCall && store.IsDeferrable(store.Payload(&op)) {
+			if op.Kind == store.OpCall && store.IsDeferrable(store.Payload(&op)) {
 				if deferrable++; deferrable == allowed+1 {
 					end = i
 				}

@@ -32,8 +32,8 @@ func expectRepliesAfter(t *testing.T, ops []store.Op, script, want string) *pool
 func TestFractions(t *testing.T) {
 	id, _ := store.ParseRequestID("k")
 	ops := []store.Op{
-		{Kind: store.KindSet, Tenant: quipu.DefaultTenant, Name: "a", Value: quipu.NewDecimal(-2, quipu.FractionScale/4*3)},
-		{Kind: store.KindAdd, Tenant: quipu.DefaultTenant, Name: "a", Value: quipu.Int(1), Options: &store.Options{ID: id}},
+		{Kind: store.OpSet, Tenant: quipu.DefaultTenant, Name: "a", Value: quipu.NewDecimal(-2, quipu.FractionScale/4*3)},
+		{Kind: store.OpAdd, Tenant: quipu.DefaultTenant, Name: "a", Value: quipu.Int(1), Options: &store.Options{ID: id}},
 	}
 	const value, rejected = "$5 -0.25", "-" + errNotInteger
 	for script, want := range map[string]string{

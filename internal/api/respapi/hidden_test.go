@@ -15,10 +15,10 @@ import (
 
 // hiddenNames creates a hidden twin of each key in accessCases.
 var hiddenNames = []store.Op{
-	{Kind: store.KindSet, Tenant: quipu.DefaultTenant, Name: naming.HiddenPrefix + "k"},
-	{Kind: store.KindSet, Tenant: quipu.DefaultTenant, Name: naming.HiddenPrefix + "j"},
-	{Kind: store.KindAddItem, Tenant: quipu.DefaultTenant, Name: naming.HiddenPrefix + "s", Member: "a"},
-	{Kind: store.KindSetField, Tenant: quipu.DefaultTenant, Name: naming.HiddenPrefix + "h", Member: "f"},
+	{Kind: store.OpSet, Tenant: quipu.DefaultTenant, Name: naming.HiddenPrefix + "k"},
+	{Kind: store.OpSet, Tenant: quipu.DefaultTenant, Name: naming.HiddenPrefix + "j"},
+	{Kind: store.OpAddItem, Tenant: quipu.DefaultTenant, Name: naming.HiddenPrefix + "s", Member: "a"},
+	{Kind: store.OpSetField, Tenant: quipu.DefaultTenant, Name: naming.HiddenPrefix + "h", Member: "f"},
 }
 
 func listHiddenNames(t *testing.T, r store.Reader) []store.ListEntry {

@@ -130,7 +130,7 @@ func perMember(kind store.Kind, render renderFunc) planFunc {
 var (
 	ifAbsent     = &store.Options{If: store.Precondition{Kind: store.IfAbsent}}
 	ifNew        = &store.Options{If: store.Precondition{Kind: store.IfItemAbsent}}
-	onlyCounter  = &store.Options{RequireKind: store.KindCounter}
-	onlyHash     = &store.Options{RequireKind: store.KindHash}
+	onlyCounter  = &store.Options{RequireType: store.TypeCounter}
+	onlyHash     = &store.Options{RequireType: store.TypeHash}
 	removeExpiry = &store.Options{Expiry: store.Expiry{Mode: store.ExpiryRemove}}
 )

@@ -147,7 +147,7 @@ func renderCountIf(match func(*store.Result) bool) renderFunc {
 
 var (
 	renderOK      = renderOne(func(w *writer, _ *store.Result) { w.simple("OK") })
-	renderType    = renderOne(func(w *writer, res *store.Result) { w.simple(typeName(res.Kind)) })
+	renderType    = renderOne(func(w *writer, res *store.Result) { w.simple(typeName(res.Type)) })
 	renderCount   = renderOne(func(w *writer, res *store.Result) { w.int(res.Value.Floor()) })
 	renderSum     = renderOne(func(w *writer, res *store.Result) { w.bulkDecimal(res.Value) })
 	renderGet     = renderOne(func(w *writer, res *store.Result) { w.valueIf(res.Existed, res.Value) })
@@ -156,7 +156,7 @@ var (
 	renderHGet    = renderOne(func(w *writer, res *store.Result) { w.valueIf(res.MemberExisted, res.Value) })
 	renderHStrLen = renderOne(func(w *writer, res *store.Result) { w.lengthIf(res.MemberExisted, res.Value) })
 
-	renderMGet       = renderEach(func(w *writer, res *store.Result) { w.valueIf(res.Kind == store.KindCounter, res.Value) })
+	renderMGet       = renderEach(func(w *writer, res *store.Result) { w.valueIf(res.Type == store.TypeCounter, res.Value) })
 	renderHMGet      = renderEach(func(w *writer, res *store.Result) { w.valueIf(res.MemberExisted, res.Value) })
 	renderSMIsMember = renderEach(func(w *writer, res *store.Result) { w.oneIf(res.MemberExisted) })
 

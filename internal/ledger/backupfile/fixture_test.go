@@ -98,7 +98,7 @@ func batchOf(op store.Op) *store.Batch {
 func (s *testStore) do(op store.Op) (result store.Result) {
 	s.Helper()
 	for _, shard := range s.shards {
-		if shard != s.shardOf(op.Tenant) && op.Kind != store.KindDropAll {
+		if shard != s.shardOf(op.Tenant) && op.Kind != store.OpDropAll {
 			continue
 		}
 		incarnation := [16]byte{s.opens}

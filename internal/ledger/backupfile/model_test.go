@@ -90,10 +90,10 @@ func (h *moveHarness) randomOp() {
 		h.rewindModel(delta)
 	}
 	op := h.generator.Op()
-	if op.Kind == store.KindSweep {
+	if op.Kind == store.OpSweep {
 		return
 	}
-	if op.Kind != store.KindDropAll {
+	if op.Kind != store.OpDropAll {
 		// The last tenants are rarely used, so that their shards fall behind.
 		op.Tenant = movedTenants[h.rng.IntN(1+h.rng.IntN(len(movedTenants)))]
 	}
@@ -169,7 +169,7 @@ func (h *moveHarness) compare(op store.Op) store.Result {
 func (h *moveHarness) compareState() {
 	for _, tenant := range movedTenants {
 		shard := h.shardOf(tenant)
-		h.compare(store.Op{Kind: store.KindStat, Tenant: tenant, Name: "x"}) // advances log time
+		h.compare(store.Op{Kind: store.OpStat, Tenant: tenant, Name: "x"}) // advances log time
 		sweeps, err := shard.DueSweeps(h.Context(), h.now, ledger.MaxSweeps)
 		h.check(err)
 		for _, op := range sweeps {
@@ -181,8 +181,8 @@ func (h *moveHarness) compareState() {
 		}
 		hidden := h.compareList(store.ListRequest{Target: store.ListHiddenNames, Tenant: tenant})
 		for _, e := range slices.Concat(names, hidden) {
-			if e.Kind.HasMembers() {
-				h.compareList(store.ListRequest{Target: store.ListItems, Tenant: tenant, Name: e.Name, Kind: e.Kind})
+			if e.Type.HasMembers() {
+				h.compareList(store.ListRequest{Target: store.ListItems, Tenant: tenant, Name: e.Name, Type: e.Type})
 			}
 		}
 	}

@@ -36,7 +36,7 @@ func uuidAt(ms int64) store.RequestID {
 }
 
 func increment(tenant string, options store.Options) store.Op {
-	return store.Op{Kind: store.KindAdd, Tenant: tenant, Name: "n", Value: quipu.Int(1), Options: &options}
+	return store.Op{Kind: store.OpAdd, Tenant: tenant, Name: "n", Value: quipu.Int(1), Options: &options}
 }
 
 func (s *testStore) expect(op store.Op, code quipu.Code, value int64) {
@@ -81,7 +81,7 @@ func TestShardThatRanAhead(t *testing.T) {
 func TestEqualSetIDs(t *testing.T) {
 	a, b := twoTenants()[0], twoTenants()[1]
 	add := func(tenant, set, item string) store.Op {
-		return store.Op{Kind: store.KindAddItem, Tenant: tenant, Name: set, Member: item}
+		return store.Op{Kind: store.OpAddItem, Tenant: tenant, Name: set, Member: item}
 	}
 	s := newTestStore(t, 2)
 	s.expect(add(a, "s", "x"), quipu.CodeOK, 1)
@@ -92,7 +92,7 @@ func TestEqualSetIDs(t *testing.T) {
 	s.expect(add(b, "s", "x"), quipu.CodeOK, 3)
 	s.expect(add(b, "new", "w"), quipu.CodeOK, 1)
 	s.expect(add(b, "new", "y"), quipu.CodeOK, 2)
-	s.expect(store.Op{Kind: store.KindDelete, Tenant: a, Name: "s"}, quipu.CodeOK, 0)
+	s.expect(store.Op{Kind: store.OpDelete, Tenant: a, Name: "s"}, quipu.CodeOK, 0)
 	s.move(3, RestoreOptions{})
 	s.expect(add(b, "s", "y"), quipu.CodeOK, 3)
 }
@@ -106,9 +106,9 @@ func TestEqualSetIDsWithLists(t *testing.T) {
 		for i := range n {
 			l.Add(fmt.Append(nil, prefix, i), store.Cell{Index: 1, Value: quipu.Int(1)})
 		}
-		return l.Op(kind, tenant, kind.NameKind().String())
+		return l.Op(kind, tenant, kind.NameType().String())
 	}
-	const insert, add, ok = store.KindInsertFields, store.KindAddCells, quipu.CodeOK
+	const insert, add, ok = store.OpInsertFields, store.OpAddCells, quipu.CodeOK
 	s := newTestStore(t, 2)
 	for _, tenant := range twoTenants() {
 		s.expect(list(insert, tenant, tenant), ok, n)
@@ -128,12 +128,12 @@ func TestEqualSetIDsWithLists(t *testing.T) {
 		}
 		s.expect(list(insert, tenant, tenant), quipu.CodePrecondition, size)
 		s.expect(list(add, tenant, tenant), ok, size)
-		s.expect(store.Op{Kind: store.KindGetField, Tenant: tenant, Name: "sums", Member: tenant + "0"}, ok, 2)
+		s.expect(store.Op{Kind: store.OpGetField, Tenant: tenant, Name: "sums", Member: tenant + "0"}, ok, 2)
 	}
 }
 
 func TestDropAllIsNotRepeated(t *testing.T) {
-	dropAll := store.Op{Kind: store.KindDropAll, Options: &store.Options{ID: uuidAt(startMs)}}
+	dropAll := store.Op{Kind: store.OpDropAll, Options: &store.Options{ID: uuidAt(startMs)}}
 	s := newTestStore(t, embedded)
 	for i, layout := range []int{4, 6, embedded, 2} {
 		s.do(dropAll)
@@ -146,7 +146,7 @@ func TestDropAllIsNotRepeated(t *testing.T) {
 
 // TestPartialDropAll merges a shard that has applied a dropAll with one that has not.
 func TestPartialDropAll(t *testing.T) {
-	dropAll := store.Op{Kind: store.KindDropAll, Options: &store.Options{ID: store.RequestID{Key: "k"}}}
+	dropAll := store.Op{Kind: store.OpDropAll, Options: &store.Options{ID: store.RequestID{Key: "k"}}}
 	s := newFilledStore(t)
 	both := s.shards
 	s.shards = both[:1]
@@ -170,7 +170,7 @@ func newFilledStore(t *testing.T) *testStore {
 func (s *testStore) expectFilled() {
 	s.Helper()
 	for _, tenant := range twoTenants() {
-		s.expect(store.Op{Kind: store.KindGet, Tenant: tenant, Name: "n"}, quipu.CodeOK, 100)
+		s.expect(store.Op{Kind: store.OpGet, Tenant: tenant, Name: "n"}, quipu.CodeOK, 100)
 	}
 }
 

@@ -51,7 +51,7 @@ type tenant struct {
 
 // entry is the state of a counter, item set or hash.
 type entry struct {
-	kind     store.NameKind
+	kind     store.NameType
 	value    quipu.Decimal
 	items    map[string]bool
 	fields   map[string]quipu.Decimal
@@ -232,7 +232,7 @@ func (m *Model) applyRecord(r *store.Record) store.RecordResult {
 			case position == 0:
 				out.Result = res
 			case res.Code == quipu.CodeOK || res.Code == quipu.CodeOverflow:
-				out.Value, out.ExpireAt, out.Kind = res.Value, res.ExpireAt, res.Kind
+				out.Value, out.ExpireAt, out.Type = res.Value, res.ExpireAt, res.Type
 				out.Changed = out.Changed || res.Changed
 			}
 			if res.Code == quipu.CodeOverflow {
@@ -282,7 +282,7 @@ func (m *Model) applyOnce(op *store.Op) store.Result {
 
 // storeRejection implements Options.StoreRejection.
 func (m *Model) storeRejection(op *store.Op, res store.Result) {
-	if op.Kind == store.KindCall || !store.UsesUpID(op, res.Code) {
+	if op.Kind == store.OpCall || !store.UsesUpID(op, res.Code) {
 		return
 	}
 	if status, _ := m.lookupID(op); status == idUnused && !m.isIDExpired(op) && !m.isIDAhead(op.ID()) {
@@ -329,7 +329,7 @@ func (m *Model) lookupID(op *store.Op) (idStatus, idRecord) {
 }
 
 func sameOperation(a, b *store.Op) bool {
-	if a.Kind == b.Kind && (a.Kind == store.KindCall || a.Kind == store.KindQuota) {
+	if a.Kind == b.Kind && (a.Kind == store.OpCall || a.Kind == store.OpQuota) {
 		return store.Fingerprint(a) == store.Fingerprint(b)
 	}
 	x, y := *a.Options, *b.Options
@@ -520,7 +520,7 @@ func (m *Model) meetsPrecondition(op *store.Op, p store.Precondition) bool {
 // hasItem reports whether the new name of a rename exists, or else whether e has the field or item of op.
 func (m *Model) hasItem(op *store.Op, e *entry) bool {
 	switch {
-	case op.Kind == store.KindRename:
+	case op.Kind == store.OpRename:
 		return m.find(op.Tenant, op.Options.NewName) != nil
 	case op.Kind.Accepts(store.ArgField):
 		_, ok := e.fields[op.Member]
@@ -535,7 +535,7 @@ func (m *Model) currentResult(op *store.Op) store.Result {
 	res := store.Result{Now: m.time, Revision: m.opNumber}
 	if e := m.find(op.Tenant, op.Name); e != nil {
 		res.Existed = true
-		res.Kind = e.kind
+		res.Type = e.kind
 		res.Revision = e.revision
 		res.ExpireAt = e.expireAt
 		value := quipu.NewDecimal(e.size(), e.value.Fraction())
@@ -549,7 +549,7 @@ func (m *Model) currentResult(op *store.Op) store.Result {
 
 // size returns the whole part of a counter's value, or the number of items or fields.
 func (e *entry) size() int64 {
-	if e.kind != store.KindCounter {
+	if e.kind != store.TypeCounter {
 		return int64(len(e.items) + len(e.fields))
 	}
 	return e.value.Floor()
@@ -561,37 +561,37 @@ func (m *Model) reject(op *store.Op, code quipu.Code) store.Result {
 	return res
 }
 
-// requiredKind returns the kind that an existing name must have for op, or KindNone for any kind.
-func requiredKind(op *store.Op) store.NameKind {
+// requiredKind returns the kind that an existing name must have for op, or TypeNone for any kind.
+func requiredKind(op *store.Op) store.NameType {
 	switch op.Kind {
-	case store.KindGet, store.KindAdd, store.KindReset:
-		return store.KindCounter
-	case store.KindCount, store.KindHasItem, store.KindAddItem, store.KindRemoveItem:
-		return store.KindItems
-	case store.KindGetField, store.KindAddField, store.KindSetField, store.KindRemoveField,
-		store.KindInsertFields, store.KindRequireAbsent:
-		return store.KindHash
-	case store.KindAddCells:
-		return store.KindSums
-	case store.KindGetPacked:
-		return store.KindPacked
-	case store.KindSet:
+	case store.OpGet, store.OpAdd, store.OpReset:
+		return store.TypeCounter
+	case store.OpCount, store.OpHasItem, store.OpAddItem, store.OpRemoveItem:
+		return store.TypeSet
+	case store.OpGetField, store.OpAddField, store.OpSetField, store.OpRemoveField,
+		store.OpInsertFields, store.OpRequireAbsent:
+		return store.TypeHash
+	case store.OpAddCells:
+		return store.TypeSums
+	case store.OpGetPacked:
+		return store.TypePacked
+	case store.OpSet:
 		if op.Options == nil || !op.Options.Replace {
-			return store.KindCounter
+			return store.TypeCounter
 		}
 	}
-	return store.KindNone
+	return store.TypeNone
 }
 
 // accepts reports whether e has the kind that op and its options require.
 func (e *entry) accepts(op *store.Op, o *store.Options) bool {
-	if o.RequireKind != store.KindNone && e.kind != o.RequireKind {
+	if o.RequireType != store.TypeNone && e.kind != o.RequireType {
 		return false
 	}
-	if e.kind == store.KindSums && (op.Kind == store.KindGetField || op.Kind == store.KindRemoveField) {
+	if e.kind == store.TypeSums && (op.Kind == store.OpGetField || op.Kind == store.OpRemoveField) {
 		return true
 	}
-	return requiredKind(op) == store.KindNone || requiredKind(op) == e.kind
+	return requiredKind(op) == store.TypeNone || requiredKind(op) == e.kind
 }
 
 // applyOp applies op as operation m.opNumber. It ignores the request ID.
@@ -601,13 +601,13 @@ func (m *Model) applyOp(op *store.Op) store.Result {
 		o = &store.Options{}
 	}
 	switch op.Kind {
-	case store.KindDropTenant:
+	case store.OpDropTenant:
 		return m.dropTenant(op.Tenant)
-	case store.KindDropAll:
+	case store.OpDropAll:
 		return m.dropAll()
-	case store.KindCall:
+	case store.OpCall:
 		return m.applyCall(op)
-	case store.KindQuota:
+	case store.OpQuota:
 		return m.applyQuota(op)
 	}
 	if !m.meetsPrecondition(op, o.If) {
@@ -625,55 +625,55 @@ func (m *Model) applyOp(op *store.Op) store.Result {
 		return m.reject(op, quipu.CodeNotInteger)
 	}
 	switch op.Kind {
-	case store.KindGet, store.KindStat, store.KindCount:
+	case store.OpGet, store.OpStat, store.OpCount:
 		return res
-	case store.KindGetPacked:
+	case store.OpGetPacked:
 		res.Reply, _ = tx{m, op.Tenant}.Get(op.Name)
 		return res
-	case store.KindHasItem, store.KindGetField:
+	case store.OpHasItem, store.OpGetField:
 		res.MemberExisted = e != nil && m.hasItem(op, e)
 		return res
-	case store.KindAdd:
+	case store.OpAdd:
 		value, code := addWithinBounds(res.Value, op.Value, o)
 		if code != quipu.CodeOK {
 			return m.reject(op, code)
 		}
 		return m.writeCounter(op, o, res, value)
-	case store.KindSet:
-		if e != nil && e.kind != store.KindCounter {
+	case store.OpSet:
+		if e != nil && e.kind != store.TypeCounter {
 			m.remove(m.prepareWrite(op.Tenant, op.Name), op.Name)
 			res.Old, res.ExpireAt = quipu.Int(0), 0
 		}
 		return m.writeCounter(op, o, res, op.Value)
-	case store.KindReset:
+	case store.OpReset:
 		if e == nil {
 			m.prepareWrite(op.Tenant, op.Name)
 			return res
 		}
 		return m.writeCounter(op, o, res, quipu.Decimal{})
-	case store.KindDelete:
+	case store.OpDelete:
 		t := m.prepareWrite(op.Tenant, op.Name)
 		if e != nil {
 			m.remove(t, op.Name)
 			res.Changed = true
-			res.Value, res.Kind, res.ExpireAt, res.Revision = quipu.Decimal{}, store.KindNone, 0, m.opNumber
+			res.Value, res.Type, res.ExpireAt, res.Revision = quipu.Decimal{}, store.TypeNone, 0, m.opNumber
 		}
 		return res
-	case store.KindAddItem:
+	case store.OpAddItem:
 		return m.addItem(op, e, res)
-	case store.KindAddField, store.KindSetField:
+	case store.OpAddField, store.OpSetField:
 		return m.writeField(op, e, res)
-	case store.KindRemoveItem, store.KindRemoveField:
+	case store.OpRemoveItem, store.OpRemoveField:
 		return m.removeItem(op, e, res)
-	case store.KindInsertFields, store.KindAddCells:
+	case store.OpInsertFields, store.OpAddCells:
 		return m.writeFields(op, e, res)
-	case store.KindRequireAbsent:
+	case store.OpRequireAbsent:
 		return m.requireAbsent(op, e, res)
-	case store.KindRename:
+	case store.OpRename:
 		return m.rename(op, e, res)
-	case store.KindExpire:
+	case store.OpExpire:
 		return m.expire(op, e, res)
-	case store.KindSweep:
+	case store.OpSweep:
 		t := m.tenants[op.Tenant]
 		if t != nil && t.names[op.Name] != nil && m.expired(t.names[op.Name]) {
 			m.remove(t, op.Name)
@@ -690,7 +690,7 @@ func (m *Model) applyOp(op *store.Op) store.Result {
 func (m *Model) addItem(op *store.Op, e *entry, res store.Result) store.Result {
 	t := m.prepareWrite(op.Tenant, op.Name)
 	if e == nil {
-		e = &entry{kind: store.KindItems, items: make(map[string]bool)}
+		e = &entry{kind: store.TypeSet, items: make(map[string]bool)}
 		t.names[strings.Clone(op.Name)] = e
 	}
 	if res.MemberExisted = e.items[op.Member]; !res.MemberExisted {
@@ -698,13 +698,13 @@ func (m *Model) addItem(op *store.Op, e *entry, res store.Result) store.Result {
 		e.revision = m.opNumber
 		res.Changed = true
 	}
-	res.Kind, res.Value, res.Revision = e.kind, quipu.Int(e.size()), e.revision
+	res.Type, res.Value, res.Revision = e.kind, quipu.Int(e.size()), e.revision
 	return res
 }
 
 func (m *Model) writeField(op *store.Op, e *entry, res store.Result) store.Result {
 	value := op.Value
-	if op.Kind == store.KindAddField {
+	if op.Kind == store.OpAddField {
 		var code quipu.Code
 		if value, code = addWithinBounds(res.Value, value, &store.Options{}); code != quipu.CodeOK {
 			return m.reject(op, code)
@@ -712,12 +712,12 @@ func (m *Model) writeField(op *store.Op, e *entry, res store.Result) store.Resul
 	}
 	t := m.prepareWrite(op.Tenant, op.Name)
 	if e == nil {
-		e = &entry{kind: store.KindHash, fields: make(map[string]quipu.Decimal)}
+		e = &entry{kind: store.TypeHash, fields: make(map[string]quipu.Decimal)}
 		t.names[strings.Clone(op.Name)] = e
 	}
 	res.MemberExisted, res.Changed = m.hasItem(op, e), true
 	e.fields[strings.Clone(op.Member)], e.revision = value, m.opNumber
-	res.Kind, res.Value, res.Revision = e.kind, value, e.revision
+	res.Type, res.Value, res.Revision = e.kind, value, e.revision
 	return res
 }
 
@@ -735,7 +735,7 @@ func (m *Model) removeItem(op *store.Op, e *entry, res store.Result) store.Resul
 	res.Value = quipu.Int(int64(len(e.items)))
 	if e.size() == 0 {
 		m.remove(t, op.Name)
-		res.Kind, res.ExpireAt = store.KindNone, 0
+		res.Type, res.ExpireAt = store.TypeNone, 0
 	}
 	return res
 }
@@ -748,7 +748,7 @@ func (m *Model) rename(op *store.Op, e *entry, res store.Result) store.Result {
 	m.remove(t, op.Name)
 	t.names[strings.Clone(op.Options.NewName)], e.revision = e, m.opNumber
 	res.Changed = true
-	res.Value, res.Kind, res.ExpireAt, res.Revision = quipu.Decimal{}, store.KindNone, 0, m.opNumber
+	res.Value, res.Type, res.ExpireAt, res.Revision = quipu.Decimal{}, store.TypeNone, 0, m.opNumber
 	return res
 }
 
@@ -766,7 +766,7 @@ func (m *Model) expire(op *store.Op, e *entry, res store.Result) store.Result {
 	res.Revision, res.ExpireAt = m.opNumber, expireAt
 	if m.expired(e) {
 		m.remove(t, op.Name)
-		res.Kind, res.ExpireAt = store.KindNone, 0
+		res.Type, res.ExpireAt = store.TypeNone, 0
 	}
 	return res
 }
@@ -791,7 +791,7 @@ func (m *Model) writeCounter(op *store.Op, o *store.Options, res store.Result, v
 	t := m.prepareWrite(op.Tenant, op.Name)
 	e := t.names[op.Name]
 	if e == nil {
-		e = &entry{kind: store.KindCounter}
+		e = &entry{kind: store.TypeCounter}
 		t.names[strings.Clone(op.Name)] = e
 	}
 	e.value, e.revision = value, m.opNumber
@@ -799,10 +799,10 @@ func (m *Model) writeCounter(op *store.Op, o *store.Options, res store.Result, v
 		e.expireAt = expireAt
 	}
 	res.Value, res.Changed = value, true
-	res.Kind, res.Revision, res.ExpireAt = store.KindCounter, m.opNumber, e.expireAt
+	res.Type, res.Revision, res.ExpireAt = store.TypeCounter, m.opNumber, e.expireAt
 	if m.expired(e) {
 		m.remove(t, op.Name)
-		res.Kind, res.ExpireAt = store.KindNone, 0
+		res.Type, res.ExpireAt = store.TypeNone, 0
 	}
 	return res
 }
@@ -887,10 +887,10 @@ func (m *Model) List(req store.ListRequest) store.ListPage {
 			}
 		}
 	case store.ListItems:
-		if req.Kind != store.KindHash && req.Kind != store.KindSums {
-			req.Kind = store.KindItems
+		if req.Type != store.TypeHash && req.Type != store.TypeSums {
+			req.Type = store.TypeSet
 		}
-		if e := m.find(req.Tenant, req.Name); e != nil && e.kind == req.Kind {
+		if e := m.find(req.Tenant, req.Name); e != nil && e.kind == req.Type {
 			for field, value := range e.fields {
 				entries = append(entries, store.ListEntry{Name: field, Value: value, Cells: e.cells[field].encode()})
 			}
@@ -907,11 +907,11 @@ func (m *Model) List(req store.ListRequest) store.ListPage {
 				continue
 			}
 			e := m.find(req.Tenant, name)
-			if e == nil || req.Kind != store.KindNone && e.kind != req.Kind || naming.IsHidden(name) != (req.Target == store.ListHiddenNames) {
+			if e == nil || req.Type != store.TypeNone && e.kind != req.Type || naming.IsHidden(name) != (req.Target == store.ListHiddenNames) {
 				continue
 			}
 			entries = append(entries, store.ListEntry{
-				Name: name, Kind: e.kind, Value: quipu.NewDecimal(e.size(), e.value.Fraction()),
+				Name: name, Type: e.kind, Value: quipu.NewDecimal(e.size(), e.value.Fraction()),
 				Revision: e.revision, ExpireAt: e.expireAt, Packed: e.packed,
 			})
 		}
@@ -951,7 +951,7 @@ func (m *Model) Expired(now int64, limit int) []store.Op {
 	for _, tenantName := range slices.Sorted(maps.Keys(m.tenants)) {
 		for name, e := range m.tenants[tenantName].names {
 			if e.expireAt != 0 && e.expireAt <= now && len(ops) < limit {
-				ops = append(ops, store.Op{Kind: store.KindSweep, Tenant: tenantName, Name: name})
+				ops = append(ops, store.Op{Kind: store.OpSweep, Tenant: tenantName, Name: name})
 			}
 		}
 	}

@@ -206,7 +206,7 @@ func (b *batch) maxOps() int {
 func (b *batch) read(ctx context.Context) error {
 	ops := make([]store.Op, 0, b.maxOps())
 	b.ops = ops // the commit reuses the memory
-	stat := func(name string) { ops = append(ops, store.Op{Kind: store.KindStat, Tenant: b.tenant, Name: name}) }
+	stat := func(name string) { ops = append(ops, store.Op{Kind: store.OpStat, Tenant: b.tenant, Name: name}) }
 	var reads readSet
 	var streamCount store.Result
 	reads.stat(horizonName, &b.horizon)
@@ -250,7 +250,7 @@ func (b *batch) read(ctx context.Context) error {
 	}
 	for i := range b.points {
 		if p := &b.points[i]; p.metric.isDelta && b.readHashes {
-			ops = append(ops, store.Op{Kind: store.KindHasItem, Tenant: b.tenant, Name: b.sliceOf(p.time), Member: p.id})
+			ops = append(ops, store.Op{Kind: store.OpHasItem, Tenant: b.tenant, Name: b.sliceOf(p.time), Member: p.id})
 		}
 	}
 	results, err := reads.run(ctx, b, ops...)
@@ -390,7 +390,7 @@ func (b *batch) planDelta(p *point) Outcome {
 	outcome := b.addIncrements(p)
 	if outcome == Accepted {
 		b.counted[p.id] = true
-		b.ops = append(b.ops, store.Op{Kind: store.KindAddItem, Tenant: b.tenant, Name: b.sliceOf(p.time), Member: p.id, Options: ifItemAbsent})
+		b.ops = append(b.ops, store.Op{Kind: store.OpAddItem, Tenant: b.tenant, Name: b.sliceOf(p.time), Member: p.id, Options: ifItemAbsent})
 	}
 	return outcome
 }
@@ -413,7 +413,7 @@ func (b *batch) commit(ctx context.Context) error {
 	}
 	if b.newStreams > 0 { // a bound enforces the limit without a conflict between writers
 		bound := &store.Options{Upper: new(quipu.Int(b.maxStreams()))}
-		b.ops = append(b.ops, store.Op{Kind: store.KindAdd, Tenant: b.tenant, Name: streamsName, Value: quipu.Int(b.newStreams), Options: bound})
+		b.ops = append(b.ops, store.Op{Kind: store.OpAdd, Tenant: b.tenant, Name: streamsName, Value: quipu.Int(b.newStreams), Options: bound})
 	}
 	b.ops = append(b.ops, b.tally.Ops()...)
 	watches := append(b.watches, b.watchHorizon())

@@ -148,7 +148,7 @@ func (b *batch) unionOps() (ops []store.Op) {
 		ops = append(ops, header)
 		for i, s := range u.added {
 			name := u.boundName(int(u.header.Value.Floor()) + i)
-			ops = append(ops, store.Op{Kind: store.KindSet, Tenant: b.tenant, Name: name, Value: quipu.Int(int64(math.Float64bits(s.bound)))})
+			ops = append(ops, store.Op{Kind: store.OpSet, Tenant: b.tenant, Name: name, Value: quipu.Int(int64(math.Float64bits(s.bound)))})
 		}
 	}
 	return ops
@@ -163,11 +163,11 @@ func (b *batch) useUnion(p *point, createsSeries bool) {
 	}
 	// New buckets start from the values that were read, and other writers must not overlook them. Neither matters for a
 	// new histogram with all bounds, which is the common case.
-	if createsSeries && (count.kind != store.KindNone || len(p.samples)-firstBucketSample < len(u.buckets) || p.warnings[BoundLimit]) {
+	if createsSeries && (count.kind != store.TypeNone || len(p.samples)-firstBucketSample < len(u.buckets) || p.warnings[BoundLimit]) {
 		b.watches = append(b.watches, store.Watch{Tenant: b.tenant, Name: count.name, If: count.guard})
 		if !u.fenced {
 			u.fenced = true
-			b.ops = append(b.ops, store.Op{Kind: store.KindSet, Tenant: b.tenant, Name: u.name})
+			b.ops = append(b.ops, store.Op{Kind: store.OpSet, Tenant: b.tenant, Name: u.name})
 			b.ops[len(b.ops)-1].Value = u.header.Value
 		}
 	}

@@ -47,7 +47,7 @@ func unchanged(read *store.Result) store.Precondition {
 
 // setIfUnchanged returns an operation that sets a name, if it is still as a read found it.
 func (b *batch) setIfUnchanged(name string, read *store.Result, value int64) store.Op {
-	return store.Op{Kind: store.KindSet, Tenant: b.tenant, Name: name, Value: quipu.Int(value), Options: &store.Options{If: unchanged(read)}}
+	return store.Op{Kind: store.OpSet, Tenant: b.tenant, Name: name, Value: quipu.Int(value), Options: &store.Options{If: unchanged(read)}}
 }
 
 // horizonOps returns the operations that must create or move the horizon before the batch is committed, if any.
@@ -86,7 +86,7 @@ func (b *batch) horizonOps() []store.Op {
 	// The senders' clocks limit the horizon too, so that a wrong clock in the store cannot move it into the future.
 	horizon.Value = quipu.Int(max(b.horizon.Value.Floor(), min(b.mark.Value.Floor(), newest)-retention/4))
 	// Adding 0 starts a cleanup, or leaves the position of an unfinished one.
-	return []store.Op{horizon, mark, {Kind: store.KindAdd, Tenant: b.tenant, Name: sweepName}}
+	return []store.Op{horizon, mark, {Kind: store.OpAdd, Tenant: b.tenant, Name: sweepName}}
 }
 
 // positionDigits is the length of the prefix of a stream's ID that is stored as the position of the cleanup.
@@ -125,7 +125,7 @@ func (b *batch) sweepSlices(ctx context.Context) ([]store.Op, error) {
 	var ops []store.Op
 	for _, e := range page.Entries {
 		if e.Name < sliceName(b.horizon.Value.Floor()-b.horizon.Value.Floor()%sliceLength) {
-			ops = append(ops, store.Op{Kind: store.KindDelete, Tenant: b.tenant, Name: e.Name})
+			ops = append(ops, store.Op{Kind: store.OpDelete, Tenant: b.tenant, Name: e.Name})
 		}
 	}
 	return ops, err
@@ -154,9 +154,9 @@ func (b *batch) sweepStreams(ctx context.Context) ([]store.Op, error) {
 		}
 		// The precondition fails if a point has arrived since the listing.
 		idle := &store.Options{If: store.Precondition{Kind: store.IfRevision, Revision: e.Revision}}
-		ops = append(ops, store.Op{Kind: store.KindDelete, Tenant: b.tenant, Name: e.Name, Options: idle})
+		ops = append(ops, store.Op{Kind: store.OpDelete, Tenant: b.tenant, Name: e.Name, Options: idle})
 		if len(id) == senderIDLength {
-			ops = append(ops, store.Op{Kind: store.KindSet, Tenant: b.tenant, Name: tombstoneName(id), Value: b.horizon.Value})
+			ops = append(ops, store.Op{Kind: store.OpSet, Tenant: b.tenant, Name: tombstoneName(id), Value: b.horizon.Value})
 		} else {
 			deleted++
 		}
@@ -164,10 +164,10 @@ func (b *batch) sweepStreams(ctx context.Context) ([]store.Op, error) {
 			sender, item := id[2*hashBytes:][:senderIDLength], id[2*hashBytes+senderIDLength:]
 			start, _ := strconv.ParseInt(item, startBase, 64)
 			id, starts[sender] = id[:2*hashBytes], max(starts[sender], start)
-			ops = append(ops, store.Op{Kind: store.KindRemoveField, Tenant: b.tenant, Name: startsName(sender), Member: item})
+			ops = append(ops, store.Op{Kind: store.OpRemoveField, Tenant: b.tenant, Name: startsName(sender), Member: item})
 		}
 		for i := range values {
-			ops = append(ops, store.Op{Kind: store.KindDelete, Tenant: b.tenant, Name: valueName(id, i)})
+			ops = append(ops, store.Op{Kind: store.OpDelete, Tenant: b.tenant, Name: valueName(id, i)})
 		}
 	}
 	cutoffs, err := b.raiseCutoffs(ctx, starts)
@@ -175,13 +175,13 @@ func (b *batch) sweepStreams(ctx context.Context) ([]store.Op, error) {
 		return nil, err
 	}
 	ops = append(cutoffs, ops...) // the deletion of a sender must come later
-	position := store.Op{Kind: store.KindDelete, Tenant: b.tenant, Name: sweepName, Options: &store.Options{If: unchanged(&b.sweepPosition)}}
+	position := store.Op{Kind: store.OpDelete, Tenant: b.tenant, Name: sweepName, Options: &store.Options{If: unchanged(&b.sweepPosition)}}
 	if page.More {
 		var after int64
 		if _, err := fmt.Sscanf(strings.TrimPrefix(page.After, timePrefix), "%15x", &after); err != nil {
 			return nil, err
 		}
-		position.Kind, position.Value = store.KindSet, quipu.Int(after)
+		position.Kind, position.Value = store.OpSet, quipu.Int(after)
 	}
-	return append(ops, position, store.Op{Kind: store.KindAdd, Tenant: b.tenant, Name: streamsName, Value: quipu.Int(-deleted)}), nil
+	return append(ops, position, store.Op{Kind: store.OpAdd, Tenant: b.tenant, Name: streamsName, Value: quipu.Int(-deleted)}), nil
 }

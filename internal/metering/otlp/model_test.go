@@ -198,7 +198,7 @@ func (m *model) round() {
 		m.record(&m.senders[m.rand.IntN(len(m.senders))])
 		m.settle()
 	case 2:
-		m.do(store.Op{Kind: store.KindDropTenant})
+		m.do(store.Op{Kind: store.OpDropTenant})
 		m.sent, m.want = nil, make(map[string]int64)
 		for i := range m.senders {
 			m.restart(&m.senders[i])

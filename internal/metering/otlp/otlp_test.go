@@ -399,8 +399,8 @@ func TestSeriesLimit(t *testing.T) {
 func TestTenantNameLimit(t *testing.T) {
 	f := newFixture(t, defaults)
 	f.limits.Set(nil, limit.PerTenant{"t": 4})
-	f.before(store.KindAdd, "m_total", func() {
-		f.do(store.Op{Kind: store.KindAdd, Name: "other"})
+	f.before(store.OpAdd, "m_total", func() {
+		f.do(store.Op{Kind: store.OpAdd, Name: "other"})
 	})
 	f.export(Accepted, many(testPoint{start: epoch}.at(epoch, 1), 10)...)
 	f.export(SeriesLimit, testPoint{name: "x", start: epoch}.at(epoch, 1))
@@ -411,7 +411,7 @@ func TestStreamLimit(t *testing.T) {
 	f := newFixture(t, metering.OTLPConfig{MaxStreams: limit.PerTenant{"*": 2}})
 	stream := func(n int) testPoint { return testPoint{start: f.now(), resource: attrs{"n": n}}.at(f.now(), 1) }
 	f.export(Accepted, stream(1))
-	f.before(store.KindAdd, streamsName, func() { f.export(Accepted, stream(2)) })
+	f.before(store.OpAdd, streamsName, func() { f.export(Accepted, stream(2)) })
 	f.export(StreamLimit, stream(3))
 	f.export(Accepted, stream(1).at(second(1), 2), testPoint{delta: true}.at(epoch, 1))
 	f.forget()
@@ -425,17 +425,17 @@ func TestConflicts(t *testing.T) {
 		return testPoint{name: name, start: second(n)}.at(second(n), value)
 	}
 	f.export(Accepted, point("big", 0, 9e18), point("rollup", 0, 9e18))
-	f.do(store.Op{Kind: store.KindReset, Name: "rollup_total"})
-	f.do(store.Op{Kind: store.KindAddItem, Name: "set_total", Member: "x"})
-	f.before(store.KindAdd, "late", func() { f.do(store.Op{Kind: store.KindAddItem, Name: "late_total", Member: "x"}) })
+	f.do(store.Op{Kind: store.OpReset, Name: "rollup_total"})
+	f.do(store.Op{Kind: store.OpAddItem, Name: "set_total", Member: "x"})
+	f.before(store.OpAdd, "late", func() { f.do(store.Op{Kind: store.OpAddItem, Name: "late_total", Member: "x"}) })
 	report, err := f.try(point("big", 1, 9e18), point("rollup", 1, 9e18), point("set", 1, 5), point("late", 1, 5), point("ok", 1, 5))
 	if err != nil || report.Points[Conflict] != 4 {
 		t.Fatalf("got %v, %v; want 4 conflicts", report, err)
 	}
-	f.do(store.Op{Kind: store.KindDelete, Name: "set_total"})
+	f.do(store.Op{Kind: store.OpDelete, Name: "set_total"})
 	f.export(Accepted, point("set", 1, 5))
 	f.check("big_total", "9e18", "rollup_total", "0", "set_total", "5", "late_total", "1", "ok_total", "5")
-	f.do(store.Op{Kind: store.KindAddField, Name: "hash_total", Member: "x"})
+	f.do(store.Op{Kind: store.OpAddField, Name: "hash_total", Member: "x"})
 	f.export(Conflict, point("hash", 1, 5))
 }
 
@@ -444,7 +444,7 @@ func TestStalledCommit(t *testing.T) {
 	for _, delta := range []bool{false, true} {
 		f := newFixture(t, defaults)
 		p := testPoint{start: epoch, delta: delta}.at(epoch, 1)
-		f.before(store.KindAdd, "m_total", func() {
+		f.before(store.OpAdd, "m_total", func() {
 			f.export(Accepted, p)
 			f.forget()
 		})
@@ -457,7 +457,7 @@ func TestTenantDroppedBeforeCommit(t *testing.T) {
 	f := newFixture(t, defaults)
 	p := testPoint{start: epoch}
 	f.export(Accepted, p.at(epoch, 1))
-	f.before(store.KindAdd, "m_total", func() { f.do(store.Op{Kind: store.KindDropTenant}) })
+	f.before(store.OpAdd, "m_total", func() { f.do(store.Op{Kind: store.OpDropTenant}) })
 	f.export(Accepted, p.at(second(1), 3))
 	f.check("m_total", "3")
 }
@@ -466,7 +466,7 @@ func TestCleanupSparesRefreshedStream(t *testing.T) {
 	f := newFixture(t, defaults)
 	p := testPoint{start: epoch}
 	f.export(Accepted, p.at(epoch, 1))
-	f.before(store.KindDelete, timePrefix, func() { f.export(Accepted, p.at(f.now(), 2)) })
+	f.before(store.OpDelete, timePrefix, func() { f.export(Accepted, p.at(f.now(), 2)) })
 	f.forget()
 	f.export(Accepted, p.at(f.now(), 3))
 	f.check("m_total", "3")
@@ -479,7 +479,7 @@ func TestFailedCleanupIsLogged(t *testing.T) {
 	f.export(Accepted, testPoint{start: epoch}.at(epoch, 1))
 	failures := 3
 	f.intercept = func(ops []store.Op, apply func()) quipu.Code {
-		if ops[0].Kind == store.KindDelete && failures > 0 {
+		if ops[0].Kind == store.OpDelete && failures > 0 {
 			failures--
 			return quipu.CodeBusy
 		}
@@ -545,7 +545,7 @@ func TestStoreClockAhead(t *testing.T) {
 		f.export(Accepted, testPoint{delta: true}.at(second(i), 1))
 		f.advance(1000 * time.Hour)
 	}
-	f.do(store.Op{Kind: store.KindSet, Name: markName, Value: quipu.Int(f.now().AddDate(1, 0, 0).UnixNano())})
+	f.do(store.Op{Kind: store.OpSet, Name: markName, Value: quipu.Int(f.now().AddDate(1, 0, 0).UnixNano())})
 	f.forget()
 	f.export(TooOld, testPoint{delta: true}.at(second(9), 1))
 }

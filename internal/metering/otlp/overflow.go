@@ -151,7 +151,7 @@ func (b *batch) chooseDestination(p *point) (d destination, missing int64, ok bo
 // useCapacity accounts for the series in b.targets that do not exist yet.
 func (b *batch) useCapacity(d destination) {
 	for _, s := range b.targets {
-		if s == nil || s.kind != store.KindNone {
+		if s == nil || s.kind != store.TypeNone {
 			continue
 		}
 		b.capacity.names++
@@ -199,7 +199,7 @@ func (b *batch) removeDeleted(ctx context.Context, items []store.ListEntry) erro
 	for i, item := range items {
 		if !results[i].Existed {
 			ops = append(ops, store.Op{
-				Kind: store.KindRemoveItem, Tenant: b.tenant, Name: serviceOverflowName, Member: item.Name,
+				Kind: store.OpRemoveItem, Tenant: b.tenant, Name: serviceOverflowName, Member: item.Name,
 			})
 		}
 	}

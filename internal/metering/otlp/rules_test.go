@@ -160,7 +160,7 @@ func TestLostFirstExport(t *testing.T) {
 
 	t.Run("baseline arrives during the commit", func(t *testing.T) {
 		f, p := newFixture(t, defaults), testPoint{resource: scraped, start: epoch}
-		f.before(store.KindSet, timePrefix, func() { f.export(Baseline, p.at(epoch, 1000)) })
+		f.before(store.OpSet, timePrefix, func() { f.export(Baseline, p.at(epoch, 1000)) })
 		f.send(together(p.at(second(10), 1010)))
 		f.check("m_total", "10")
 	})
@@ -385,7 +385,7 @@ func TestConcurrentBounds(t *testing.T) {
 				if setup&2 != 0 {
 					f.export(Accepted, point(1, 1))
 				}
-				f.before(store.KindAdd, "m_count", func() { f.export(Accepted, point(2, a...)) })
+				f.before(store.OpAdd, "m_count", func() { f.export(Accepted, point(2, a...)) })
 				f.export(Accepted, point(3, b...))
 				f.checkBuckets()
 			}

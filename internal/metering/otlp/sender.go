@@ -159,7 +159,7 @@ func (b *batch) readSenders(ctx context.Context) error {
 				reads.stat(cutoffName(r.senderID), &s.sender.cutoff)
 				reads.stat(tombstoneName(r.senderID), &s.sender.tombstone)
 			}
-			reads.add(store.Op{Kind: store.KindGetField, Name: startsName(r.senderID), Member: formatStart(p.start)}, &s.siblings)
+			reads.add(store.Op{Kind: store.OpGetField, Name: startsName(r.senderID), Member: formatStart(p.start)}, &s.siblings)
 		}
 	}
 	_, err := reads.run(ctx, b)
@@ -202,7 +202,7 @@ func (b *batch) senderOps(ops []store.Op, s *sender) []store.Op {
 	}
 	for start, n := range s.newStarts {
 		ops = append(ops, store.Op{
-			Kind: store.KindAddField, Tenant: b.tenant, Name: startsName(s.id), Member: formatStart(start), Value: quipu.Int(n),
+			Kind: store.OpAddField, Tenant: b.tenant, Name: startsName(s.id), Member: formatStart(start), Value: quipu.Int(n),
 		})
 	}
 	return ops
@@ -220,7 +220,7 @@ func (b *batch) warnOfSharedStarts(ctx context.Context) error {
 	ops := make([]store.Op, len(b.firstPoints))
 	for i, p := range b.firstPoints {
 		series := slices.Clone(p.metric.identity).attributes(sortAttributes(nil, p.attributes)).number(uint64(p.start)).digest()
-		ops[i] = store.Op{Kind: store.KindAddItem, Tenant: b.tenant, Name: b.sliceOf(p.start), Member: hex.EncodeToString(series[:hashBytes])}
+		ops[i] = store.Op{Kind: store.OpAddItem, Tenant: b.tenant, Name: b.sliceOf(p.start), Member: hex.EncodeToString(series[:hashBytes])}
 	}
 	results, err := metering.Commit(ctx, b.cfg.Backend, ops)
 	if err != nil {

@@ -12,7 +12,7 @@ import (
 // series is the state of a name that holds a total.
 type series struct {
 	name  string
-	kind  store.NameKind
+	kind  store.NameType
 	value quipu.Decimal
 	guard store.Precondition // holds while the stored series is unchanged
 }
@@ -40,7 +40,7 @@ func (t *seriesTable) lookup(name string) *series {
 // missingSeries returns the number of series in the table that do not exist.
 func (t *seriesTable) missingSeries() (missing int64) {
 	for _, s := range t.series {
-		if s.kind == store.KindNone {
+		if s.kind == store.TypeNone {
 			missing++
 		}
 	}
@@ -54,9 +54,9 @@ func (t *seriesTable) resolve(p *point, d destination) (missing int64) {
 	for i := range p.outputsAt(d) {
 		var s *series
 		if output := &p.outputs[i]; p.has(i) {
-			if s = t.lookup(p.seriesName(output, d)); output.filled && s.kind != store.KindCounter {
+			if s = t.lookup(p.seriesName(output, d)); output.filled && s.kind != store.TypeCounter {
 				s = nil
-			} else if s.kind == store.KindNone {
+			} else if s.kind == store.TypeNone {
 				missing++
 			}
 		}
@@ -69,7 +69,7 @@ func (t *seriesTable) resolve(p *point, d destination) (missing int64) {
 func (b *batch) readWithSeries(ctx context.Context, ops []store.Op) ([]store.Result, error) {
 	first := len(ops)
 	for _, s := range b.unread {
-		ops = append(ops, store.Op{Kind: store.KindStat, Tenant: b.tenant, Name: s.name})
+		ops = append(ops, store.Op{Kind: store.OpStat, Tenant: b.tenant, Name: s.name})
 	}
 	if len(ops) == 0 {
 		return nil, nil
@@ -85,7 +85,7 @@ func (b *batch) readWithSeries(ctx context.Context, ops []store.Op) ([]store.Res
 	}
 	for i, s := range b.unread {
 		result := &results[first+i]
-		s.kind, s.value, s.guard = result.Kind, result.Value, unchanged(result)
+		s.kind, s.value, s.guard = result.Type, result.Value, unchanged(result)
 	}
 	b.unread = nil
 	return results[:first], nil
@@ -102,7 +102,7 @@ func (r *readSet) add(op store.Op, target *store.Result) {
 }
 
 func (r *readSet) stat(name string, target *store.Result) {
-	r.add(store.Op{Kind: store.KindStat, Name: name}, target)
+	r.add(store.Op{Kind: store.OpStat, Name: name}, target)
 }
 
 // run does the reads for the tenant of b, together with ops, and returns the results of ops.
@@ -143,12 +143,12 @@ func (b *batch) addIncrements(p *point) Outcome {
 		if source := p.outputs[i].source; source != noSource {
 			increment = b.changes[source].increment
 		}
-		ok := s == nil || !b.hasFullRollup(s) && (s.kind == store.KindNone || s.kind == store.KindCounter)
+		ok := s == nil || !b.hasFullRollup(s) && (s.kind == store.TypeNone || s.kind == store.TypeCounter)
 		if s != nil && ok && i >= firstBucketSample {
 			if i == len(b.targets)-1 {
 				below = b.targets[countSample].value.Floor()
 			}
-			if s.kind == store.KindNone { // a new bucket starts with the observations that are certain to be in it
+			if s.kind == store.TypeNone { // a new bucket starts with the observations that are certain to be in it
 				increment, ok = increment.Add(quipu.Int(below))
 			} else {
 				below = s.value.Floor()
@@ -183,7 +183,7 @@ func (b *batch) addIncrements(p *point) Outcome {
 			continue
 		}
 		increment := b.increments[i]
-		s.kind = store.KindCounter
+		s.kind = store.TypeCounter
 		s.value, _ = s.value.Add(increment)
 		b.tally.Add(s.name, increment)
 		if hasHistory(i) && increment.Sign() != 0 {

@@ -96,7 +96,7 @@ func TestOverflowKeepsServiceAndStatus(t *testing.T) {
 	var log bytes.Buffer
 	f.receiver.cfg.Logger = slog.New(slog.NewTextHandler(&log, nil))
 	for i := range 1100 { // more than the allowance of other metrics
-		f.do(store.Op{Kind: store.KindAdd, Name: fmt.Sprint("other", i)})
+		f.do(store.Op{Kind: store.OpAdd, Name: fmt.Sprint("other", i)})
 	}
 	f.export(SeriesLimit, testPoint{delta: true}.at(epoch, 1))
 
@@ -163,8 +163,8 @@ func TestServiceAllowance(t *testing.T) {
 	var ops []store.Op
 	for i := range limit.OTLPServiceOverflow - 2 {
 		name := fmt.Sprint("old", i)
-		ops = append(ops, store.Op{Kind: store.KindAdd, Tenant: f.tenant, Name: name},
-			store.Op{Kind: store.KindAddItem, Tenant: f.tenant, Name: serviceOverflowName, Member: name})
+		ops = append(ops, store.Op{Kind: store.OpAdd, Tenant: f.tenant, Name: name},
+			store.Op{Kind: store.OpAddItem, Tenant: f.tenant, Name: serviceOverflowName, Member: name})
 	}
 	f.Pool.Do(t.Context(), ops, nil, make([]store.Result, len(ops)))
 
@@ -174,8 +174,8 @@ func TestServiceAllowance(t *testing.T) {
 	f.checkRequests(want)
 	f.export(Accepted, testPoint{delta: true}.at(epoch, 1)) // other metrics keep their allowance
 
-	f.do(store.Op{Kind: store.KindDelete, Name: "old0"})
-	f.do(store.Op{Kind: store.KindDelete, Name: "old9999"})
+	f.do(store.Op{Kind: store.OpDelete, Name: "old0"})
+	f.do(store.Op{Kind: store.OpDelete, Name: "old9999"})
 	f.advance(metering.LogInterval)
 	f.export(Accepted, requests("d", 8, nil))
 	want[`{job="d",`+overflowed] = 8

@@ -218,7 +218,7 @@ func (s *stream) update(ops []store.Op, tenant string, p *point, changes []chang
 	s.layout.flags |= p.flags
 	s.layout.parts = min(max(s.layout.parts, p.parts), maxParts)
 	s.known, s.time = true, max(s.time, p.activeTime())
-	op := store.Op{Kind: store.KindSet, Tenant: tenant, Name: s.timeName}
+	op := store.Op{Kind: store.OpSet, Tenant: tenant, Name: s.timeName}
 	if !s.guarded {
 		s.guarded, op.Options = true, &store.Options{If: s.guard}
 	}
@@ -227,7 +227,7 @@ func (s *stream) update(ops []store.Op, tenant string, p *point, changes []chang
 	for i := range changes {
 		if v := &s.values[i]; changes[i].store {
 			v.value, v.stored = changes[i].next, true
-			op := store.Op{Kind: store.KindSet, Tenant: tenant, Name: v.name, Value: v.value}
+			op := store.Op{Kind: store.OpSet, Tenant: tenant, Name: v.name, Value: v.value}
 			ops = append(ops, op)
 		}
 	}

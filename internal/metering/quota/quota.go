@@ -3,7 +3,7 @@
 // A quota is identified by its tenant, name and step. Each request passes the limit. A request either consumes an amount, or
 // reserves an estimate and later settles the real amount.
 //
-// Every write is one store.KindQuota, which each replica decides with package quotarules. It reads and
+// Every write is one store.OpQuota, which each replica decides with package quotarules. It reads and
 // updates several quotas atomically, and never conflicts with another request. This package does what
 // need not be deterministic: validation, time zones and the text of errors. Reads bypass the log.
 package quota

@@ -670,7 +670,7 @@ func TestWriteDuringRead(t *testing.T) {
 func TestFailedRead(t *testing.T) {
 	f := newFixture(t, "UTC", noon)
 	f.pool.afterRead = func(ops []store.Op, results []store.Result) {
-		if ops[0].Kind == store.KindGetPacked {
+		if ops[0].Kind == store.OpGetPacked {
 			results[0] = store.Result{Code: quipu.CodeNotReady}
 		}
 	}
@@ -691,8 +691,8 @@ func TestWrongKind(t *testing.T) {
 			}
 			victim := f.stored(quotarules.Prefix + name)[0].Name
 			_, err := metering.Commit(t.Context(), f.pool, []store.Op{
-				{Kind: store.KindDelete, Tenant: "t", Name: victim},
-				{Kind: store.KindSet, Tenant: "t", Name: victim},
+				{Kind: store.OpDelete, Tenant: "t", Name: victim},
+				{Kind: store.OpSet, Tenant: "t", Name: victim},
 			})
 			if err != nil {
 				t.Fatal(err)

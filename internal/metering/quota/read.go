@@ -99,7 +99,7 @@ func (s *snapshot) Get(name string) (value string, exists bool) {
 	if !ok {
 		i = len(s.reads)
 		s.index[name] = i
-		s.reads = append(s.reads, store.Op{Kind: store.KindGetPacked, Tenant: s.tenant, Name: name})
+		s.reads = append(s.reads, store.Op{Kind: store.OpGetPacked, Tenant: s.tenant, Name: name})
 	}
 	if i >= len(s.results) {
 		return "", true

@@ -143,7 +143,7 @@ func TestCorrectionsAreRemembered(t *testing.T) {
 	f.expectDeferrals(quotarules.WrongZone, quotarules.WrongPeriod)
 
 	// A deleted tenant starts again with the default zone.
-	f.pool.Do(t.Context(), []store.Op{{Kind: store.KindDropTenant, Tenant: "t"}}, nil, make([]store.Result, 1))
+	f.pool.Do(t.Context(), []store.Op{{Kind: store.OpDropTenant, Tenant: "t"}}, nil, make([]store.Result, 1))
 	f.expect(f.consume("", "1", q), "api 12:05 1+0/10")
 }
 

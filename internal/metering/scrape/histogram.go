@@ -121,12 +121,12 @@ func (s *Snapshot) reread(ctx context.Context, r store.Reader, req *Request, sta
 		}
 		for _, x := range h.samples {
 			b.add(ctx, x.series, func(res *store.Result) {
-				x.value, x.omitted = res.Value, res.Kind != store.KindCounter
+				x.value, x.omitted = res.Value, res.Type != store.TypeCounter
 			})
 		}
 		if name := h.unlistedBucket(req.Prefix); name != "" {
 			b.add(ctx, name, func(res *store.Result) {
-				if res.Kind == store.KindCounter {
+				if res.Type == store.TypeCounter {
 					h.omit()
 				}
 			})
@@ -149,7 +149,7 @@ func (b *readBatch) add(ctx context.Context, name string, callback func(*store.R
 	if len(b.ops) == limit.ListPage {
 		b.flush(ctx)
 	}
-	b.ops = append(b.ops, store.Op{Kind: store.KindStat, Tenant: b.tenant, Name: name})
+	b.ops = append(b.ops, store.Op{Kind: store.OpStat, Tenant: b.tenant, Name: name})
 	b.callbacks = append(b.callbacks, callback)
 }
 

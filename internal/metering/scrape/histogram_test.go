@@ -88,7 +88,7 @@ func TestDeletedDuringScrape(t *testing.T) {
 		if reads++; reads == 2 {
 			f.add(observation("a", 1)...)
 		} else if reads == 3 {
-			f.do(store.Op{Kind: store.KindDropTenant})
+			f.do(store.Op{Kind: store.OpDropTenant})
 		}
 		return nil
 	}

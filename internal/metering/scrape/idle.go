@@ -69,7 +69,7 @@ func (s *idleState) writeMarker(ctx context.Context, req *Request, listedName st
 	ctx, cancel := context.WithTimeout(ctx, markerTimeout)
 	defer cancel()
 	ttl := s.ttl.Milliseconds()
-	op := store.Op{Kind: store.KindSet, Tenant: req.Tenant, Name: s.marker, Value: quipu.Int(ttl), Options: &store.Options{
+	op := store.Op{Kind: store.OpSet, Tenant: req.Tenant, Name: s.marker, Value: quipu.Int(ttl), Options: &store.Options{
 		If: store.Precondition{Kind: store.IfAbsent}, Expiry: store.Expiry{Mode: store.ExpirySet, Ms: ttl},
 	}}
 	exists := store.Watch{Tenant: req.Tenant, Name: listedName, If: store.Precondition{Kind: store.IfExists}}

@@ -86,13 +86,13 @@ func TestIdleTimes(t *testing.T) {
 type dropBeforeWrite struct{ *fixture }
 
 func (d dropBeforeWrite) Do(ctx context.Context, ops []store.Op, groups []store.Group, results []store.Result) {
-	d.do(store.Op{Kind: store.KindDropTenant})
+	d.do(store.Op{Kind: store.OpDropTenant})
 	d.fixture.Do(ctx, ops, groups, results)
 }
 
 func TestMarkersNeverCreateTenants(t *testing.T) {
 	f := newFixture(t)
-	f.Do(t.Context(), []store.Op{{Kind: store.KindAdd, Tenant: quipu.NodeTenant, Name: "n1/starts"}}, nil, make([]store.Result, 1))
+	f.Do(t.Context(), []store.Op{{Kind: store.OpAdd, Tenant: quipu.NodeTenant, Name: "n1/starts"}}, nil, make([]store.Result, 1))
 	f.expect(Request{Tenant: quipu.NodeTenant, MaxIdle: time.Hour}, "# TYPE quipu_counter untyped", `quipu_counter{name="n1/starts"} 0`)
 	f.expect(Request{Tenant: "empty", MaxIdle: time.Hour})
 

@@ -74,7 +74,7 @@ func Read(ctx context.Context, r store.Reader, req Request) (*Snapshot, error) {
 		return nil, err
 	}
 	// A read of an absent name returns the log time, and the number of the last operation as its revision.
-	start, err := metering.ReadOne(ctx, r, store.Op{Kind: store.KindStat, Tenant: req.Tenant, Name: markerPrefix})
+	start, err := metering.ReadOne(ctx, r, store.Op{Kind: store.OpStat, Tenant: req.Tenant, Name: markerPrefix})
 	if err != nil {
 		return nil, err
 	}

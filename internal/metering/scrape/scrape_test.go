@@ -78,9 +78,9 @@ func (f *fixture) add(lines ...string) {
 	var ops []store.Op
 	for _, line := range lines {
 		i := strings.LastIndexByte(line, ' ')
-		op := store.Op{Kind: store.KindAddItem, Name: line[:i], Member: "x"}
+		op := store.Op{Kind: store.OpAddItem, Name: line[:i], Member: "x"}
 		if delta, err := quipu.ParseDecimal(line[i+1:]); err == nil {
-			op.Kind, op.Member = store.KindAdd, ""
+			op.Kind, op.Member = store.OpAdd, ""
 			op.Value = delta
 		}
 		ops = append(ops, op)

@@ -55,10 +55,10 @@ func isExposable(metric string) bool {
 
 // add adds a listed name, unless it is a hash or its revision is below idleBefore. It always adds the parts of a histogram.
 func (s *Snapshot) add(e *store.ListEntry, idleBefore uint64) {
-	if e.Kind == store.KindHash {
+	if e.Type == store.TypeHash {
 		return
 	}
-	x := &sample{series: e.Name, value: e.Value, revision: e.Revision, isSet: e.Kind == store.KindItems}
+	x := &sample{series: e.Name, value: e.Value, revision: e.Revision, isSet: e.Type == store.TypeSet}
 	metric, labels, ok := quipu.ParseSeries(e.Name)
 	if !ok || !isExposable(metric) {
 		if metric = counterMetric; x.isSet {

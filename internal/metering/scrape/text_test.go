@@ -140,8 +140,8 @@ func TestText(t *testing.T) {
 			f := newFixture(t)
 			input, want := caseLines(text)
 			f.add(input...)
-			f.do(store.Op{Kind: store.KindAdd, Name: naming.HiddenPrefix + "hidden"})
-			f.do(store.Op{Kind: store.KindAddField, Name: "hash", Member: "field"})
+			f.do(store.Op{Kind: store.OpAdd, Name: naming.HiddenPrefix + "hidden"})
+			f.do(store.Op{Kind: store.OpAddField, Name: "hash", Member: "field"})
 			f.expect(Request{}, want...)
 		})
 	}
@@ -200,12 +200,12 @@ func checkNames(t *testing.T, input string) {
 	s := newSnapshot()
 	want := make(map[string]float64)
 	for _, line := range slices.Sorted(strings.SplitSeq(input, "\n")) {
-		e := store.ListEntry{Name: line[:max(strings.LastIndexByte(line, ' '), 0)], Kind: store.KindItems, Value: quipu.Int(1)}
+		e := store.ListEntry{Name: line[:max(strings.LastIndexByte(line, ' '), 0)], Type: store.TypeSet, Value: quipu.Int(1)}
 		if _, duplicate := want[e.Name]; duplicate || !quipu.IsValidName(e.Name) {
 			continue
 		}
 		if value, err := quipu.ParseDecimal(line[len(e.Name)+1:]); err == nil {
-			e.Kind, e.Value = store.KindCounter, value
+			e.Type, e.Value = store.TypeCounter, value
 		}
 		s.add(&e, 0)
 		want[e.Name] = e.Value.Float64()
@@ -228,6 +228,6 @@ func checkNames(t *testing.T, input string) {
 func TestHashesAreOmitted(t *testing.T) {
 	f := newFixture(t)
 	f.add("a 1")
-	f.do(store.Op{Kind: store.KindSetField, Name: "h_total", Member: "f", Value: quipu.Int(5)})
+	f.do(store.Op{Kind: store.OpSetField, Name: "h_total", Member: "f", Value: quipu.Int(5)})
 	f.expect(Request{}, "# TYPE a untyped", "a 1")
 }

@@ -45,7 +45,7 @@ func TestCacheNeverRejects(t *testing.T) {
 	f.acceptAll(add("1", "c", "1", nil))
 	f.advance(time.Second)
 	f.acceptAll(add("was too new", "c", "1", at("2026-03-10T14:00:01Z")))
-	f.apply(store.Op{Kind: store.KindDropTenant, Tenant: tenant})
+	f.apply(store.Op{Kind: store.OpDropTenant, Tenant: tenant})
 	f.acceptAll(add("was closed", "c", "1", at("2026-03-10T11:00:00Z")))
 }
 
@@ -68,7 +68,7 @@ func TestCachedDeadlineOfDeletedTenant(t *testing.T) {
 	f := newFixture(t, "UTC", noon)
 	event := add("a", "c", "1", at(noon))
 	f.acceptAll(event)
-	f.apply(store.Op{Kind: store.KindDropTenant, Tenant: tenant})
+	f.apply(store.Op{Kind: store.OpDropTenant, Tenant: tenant})
 	f.acceptAll(add("first", "other", "1", nil))
 	f.acceptAll(event)
 	f.advance(60 * day)

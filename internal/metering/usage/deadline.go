@@ -27,7 +27,7 @@ func (d metricDay) deadlineName() string {
 }
 
 func (d metricDay) readOp(tenant string) store.Op {
-	return store.Op{Kind: store.KindGet, Tenant: tenant, Name: d.deadlineName()}
+	return store.Op{Kind: store.OpGet, Tenant: tenant, Name: d.deadlineName()}
 }
 
 // keepUntil returns a time, in Unix milliseconds, at which the day is beyond every age limit.
@@ -61,7 +61,7 @@ func (r *request) createDeadlines(ctx context.Context, deadlines map[metricDay]d
 		ops, results := make([]store.Op, len(keys)), make([]store.Result, len(keys))
 		for i, key := range keys {
 			value := quipu.Int(key.end().Add(r.cfg.MaxEventAge()).UnixMilli())
-			ops[i] = store.Op{Kind: store.KindSet, Tenant: r.tenant, Name: key.deadlineName(), Value: value, Options: options}
+			ops[i] = store.Op{Kind: store.OpSet, Tenant: r.tenant, Name: key.deadlineName(), Value: value, Options: options}
 		}
 		r.backend.Do(ctx, ops, nil, results)
 		for i, key := range keys {

@@ -84,7 +84,7 @@ func readErasures(ctx context.Context, r store.Reader, c *metering.Calendar, sub
 	subjects = slices.Compact(slices.Sorted(slices.Values(subjects)))
 	reads := make([]store.Op, len(subjects))
 	for i, subject := range subjects {
-		reads[i] = markOp(store.KindGetField, c.Tenant, subject)
+		reads[i] = markOp(store.OpGetField, c.Tenant, subject)
 	}
 	marks, err := metering.ReadAll(ctx, r, reads...)
 	if err != nil {
@@ -95,7 +95,7 @@ func readErasures(ctx context.Context, r store.Reader, c *metering.Calendar, sub
 	for i, subject := range subjects {
 		if marks[i].MemberExisted {
 			marked = append(marked, subject)
-			reads = append(reads, store.Op{Kind: store.KindGet, Tenant: c.Tenant, Name: tombstoneName(subject)})
+			reads = append(reads, store.Op{Kind: store.OpGet, Tenant: c.Tenant, Name: tombstoneName(subject)})
 		}
 	}
 	tombstones, err := metering.ReadAll(ctx, r, reads...)
@@ -154,7 +154,7 @@ func (e *eraser) begin(ctx context.Context, cfg *metering.Config) error {
 	}
 	ops := []store.Op{
 		e.setTombstone(inProgress, store.Expiry{Mode: store.ExpiryRemove}),
-		markOp(store.KindSetField, e.tenant, e.subject),
+		markOp(store.OpSetField, e.tenant, e.subject),
 	}
 	if !c.HasErasures { // a change of the calendar fails the groups of all subjects
 		ops = append(ops, c.ErasureOp())
@@ -190,7 +190,7 @@ func (e *eraser) run(ctx context.Context) error {
 		if len(page.Entries) == 0 && !page.More {
 			// The tombstone must outlast every event that it can reject.
 			end := e.setTombstone(page.Now, store.Expiry{Mode: store.ExpirySet, Ms: (limit.MaxEventAge + day).Milliseconds()})
-			return e.commit(ctx, e.op(store.KindDelete, progress), end)
+			return e.commit(ctx, e.op(store.OpDelete, progress), end)
 		}
 		if err := e.erasePage(ctx, &page); err != nil {
 			return err
@@ -202,7 +202,7 @@ func (e *eraser) run(ctx context.Context) error {
 func (e *eraser) erasePage(ctx context.Context, page *store.ListPage) error {
 	e.listings++
 	for _, entry := range page.Entries {
-		if entry.Kind != store.KindSums {
+		if entry.Type != store.TypeSums {
 			e.eraseRollup(entry.Name)
 		} else if err := e.eraseFields(ctx, entry.Name); err != nil {
 			return err
@@ -220,7 +220,7 @@ func (e *eraser) eraseRollup(name string) {
 		return
 	}
 	if rollup.Subject == e.subject {
-		e.deletes = append(e.deletes, e.op(store.KindDelete, name))
+		e.deletes = append(e.deletes, e.op(store.OpDelete, name))
 	} else if rollup.Subject > e.subject {
 		rollup.Parent = rollup.Parent.Add(time.Second)
 	}
@@ -231,11 +231,11 @@ func (e *eraser) eraseRollup(name string) {
 // eraseFields removes the subject's fields from packed sums.
 func (e *eraser) eraseFields(ctx context.Context, name string) error {
 	req := store.ListRequest{
-		Target: store.ListItems, Kind: store.KindSums, Tenant: e.tenant, Name: name,
+		Target: store.ListItems, Type: store.TypeSums, Tenant: e.tenant, Name: name,
 		Prefix: metering.FieldPrefix(e.subject),
 	}
 	err := metering.Scan(ctx, e.backend, req, func(field *store.ListEntry) error {
-		remove := e.op(store.KindRemoveField, name)
+		remove := e.op(store.OpRemoveField, name)
 		remove.Member = field.Name
 		e.deletes = append(e.deletes, remove)
 		return e.saveIfDue(ctx)
@@ -259,7 +259,7 @@ func (e *eraser) saveIfDue(ctx context.Context) error {
 	}
 	// A position that is cut to fit in an item is earlier, and therefore safe.
 	position := strings.TrimPrefix(e.position, naming.HiddenPrefix)
-	save := e.op(store.KindAddItem, e.tombstone+progressSuffix)
+	save := e.op(store.OpAddItem, e.tombstone+progressSuffix)
 	save.Member = strings.ToValidUTF8(position[:min(len(position), quipu.MaxNameBytes)], "")
 	return e.commit(ctx, save)
 }
@@ -277,7 +277,7 @@ func (e *eraser) op(kind store.Kind, name string) store.Op {
 }
 
 func (e *eraser) setTombstone(end int64, expiry store.Expiry) store.Op {
-	op := e.op(store.KindSet, e.tombstone)
+	op := e.op(store.OpSet, e.tombstone)
 	op.Value, op.Options = quipu.Int(end), &store.Options{Expiry: expiry}
 	return op
 }

@@ -31,7 +31,7 @@ func (f *fixture) expectNoTrace(text string) {
 		if strings.Contains(e.Name, text) || strings.HasSuffix(e.Name, progressSuffix) {
 			return fmt.Errorf("the name %q remains", e.Name)
 		}
-		fields := store.ListRequest{Target: store.ListItems, Kind: store.KindSums, Tenant: tenant, Name: e.Name}
+		fields := store.ListRequest{Target: store.ListItems, Type: store.TypeSums, Tenant: tenant, Name: e.Name}
 		return metering.Scan(f.t.Context(), f, fields, func(field *store.ListEntry) error {
 			if strings.Contains(field.Name, text) {
 				return fmt.Errorf("the field %q of %q remains", field.Name, e.Name)
@@ -135,11 +135,11 @@ func TestEraseContinues(t *testing.T) {
 	// The sums of each day take one listing, and the sets of each month take two.
 	for d := range listingsPerSave + 2 {
 		f.acceptAll(add(fmt.Sprint(d), "a", "1", new(f.now().AddDate(0, 0, -d))).of("ann"))
-		rollup := metering.Rollup{Metric: "b", Kind: store.KindItems, Step: metering.Day, Parent: f.now().AddDate(0, -d, 0)}
+		rollup := metering.Rollup{Metric: "b", Kind: store.TypeSet, Step: metering.Day, Parent: f.now().AddDate(0, -d, 0)}
 		var ops []store.Op
 		for i := range 201 {
 			rollup.Subject = []string{"a", "z"}[i%2] + fmt.Sprint(i)
-			ops = append(ops, store.Op{Kind: store.KindAddItem, Tenant: tenant, Name: rollup.Name(), Member: "x"})
+			ops = append(ops, store.Op{Kind: store.OpAddItem, Tenant: tenant, Name: rollup.Name(), Member: "x"})
 		}
 		if _, err := metering.Commit(t.Context(), f, ops); err != nil {
 			t.Fatal(err)

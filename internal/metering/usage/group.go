@@ -71,14 +71,14 @@ func (r *request) newGroup(events []int) *group {
 		r.useDeadline(g, r.dayOf(e))
 		r.guardSubject(g, e.Subject)
 		e.addTo(tally, r.timeOf(e))
-		listBytes := len(g.idHashes)*g.records.Size(store.KindInsertFields) + g.marks.Size(store.KindRequireAbsent)
+		listBytes := len(g.idHashes)*g.records.Size(store.OpInsertFields) + g.marks.Size(store.OpRequireAbsent)
 		if g.bytes+listBytes+tally.Bytes() >= groupBytes {
 			break
 		}
 	}
 	r.setGuard(g)
 	if g.marks.Len() > 0 {
-		g.add(g.marks.Op(store.KindRequireAbsent, r.tenant, marksName))
+		g.add(g.marks.Op(store.OpRequireAbsent, r.tenant, marksName))
 	}
 	r.addRecords(g)
 	r.addExpiry(g)
@@ -119,9 +119,9 @@ func (r *request) addRecords(g *group) {
 		r.addSingleRecord(g, &r.events[g.events[0]])
 		return
 	}
-	g.add(g.records.Op(store.KindInsertFields, r.tenant, g.idHashes[0]))
+	g.add(g.records.Op(store.OpInsertFields, r.tenant, g.idHashes[0]))
 	for _, older := range g.idHashes[1:] {
-		g.add(g.records.Op(store.KindRequireAbsent, r.tenant, older))
+		g.add(g.records.Op(store.OpRequireAbsent, r.tenant, older))
 	}
 }
 
@@ -131,11 +131,11 @@ func (r *request) addSingleRecord(g *group, e *Event) {
 	name := e.recordField()
 	field := string(name[:])
 	g.add(store.Op{
-		Kind: store.KindSetField, Tenant: r.tenant, Name: g.idHashes[0], Member: field, Value: quipu.Int(e.checksum()),
+		Kind: store.OpSetField, Tenant: r.tenant, Name: g.idHashes[0], Member: field, Value: quipu.Int(e.checksum()),
 		Options: ifFieldAbsent,
 	})
 	for _, older := range g.idHashes[1:] {
-		g.add(store.Op{Kind: store.KindGetField, Tenant: r.tenant, Name: older, Member: field, Options: ifFieldAbsent})
+		g.add(store.Op{Kind: store.OpGetField, Tenant: r.tenant, Name: older, Member: field, Options: ifFieldAbsent})
 	}
 }
 
@@ -182,11 +182,11 @@ func (r *request) addExpiry(g *group) {
 
 func (r *request) guardOp(condition store.PreconditionKind, expiryMs int64) store.Op {
 	options := &store.Options{If: store.Precondition{Kind: condition}, Expiry: expireAt(expiryMs)}
-	return store.Op{Kind: store.KindSet, Tenant: r.tenant, Name: guardName, Options: options}
+	return store.Op{Kind: store.OpSet, Tenant: r.tenant, Name: guardName, Options: options}
 }
 
 func (r *request) expireOp(name string, expiry store.Expiry) store.Op {
-	return store.Op{Kind: store.KindExpire, Tenant: r.tenant, Name: name, Options: &store.Options{Expiry: expiry}}
+	return store.Op{Kind: store.OpExpire, Tenant: r.tenant, Name: name, Options: &store.Options{Expiry: expiry}}
 }
 
 func expireAt(ms int64) store.Expiry {

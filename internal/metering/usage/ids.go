@@ -77,7 +77,7 @@ func (l idList) needsRotation(now time.Time, maxAge time.Duration) bool {
 func (l idList) rotate(ctx context.Context, b metering.Backend, c *metering.Calendar) error {
 	reads := make([]store.Op, maxIDHashes)
 	for n := range reads {
-		reads[n] = store.Op{Kind: store.KindStat, Tenant: c.Tenant, Name: idHashName(n)}
+		reads[n] = store.Op{Kind: store.OpStat, Tenant: c.Tenant, Name: idHashName(n)}
 	}
 	hashes, err := metering.ReadAll(ctx, b, reads...)
 	if err != nil {

@@ -18,7 +18,7 @@ import (
 // checkMinutes returns an error unless minute rollups have the metric and the labels of q.
 func (q *Query) checkMinutes() error {
 	convention := metering.ConventionOf(q.metric)
-	if convention == nil || q.kind == store.KindItems {
+	if convention == nil || q.kind == store.TypeSet {
 		return quipu.Invalid("step", "must be hour or longer: minutes are kept only for the _count "+
 			"and _sum of request metrics, such as http_server_request_duration_seconds_count")
 	}

@@ -11,7 +11,7 @@ import (
 // Name is a metric that has history.
 type Name struct {
 	Metric string
-	Kind   store.NameKind
+	Kind   store.NameType
 }
 
 // afterAll sorts after every byte that can follow a rollup's kind or start.

@@ -37,7 +37,7 @@ type Query struct {
 	By []string
 
 	metric   string
-	kind     store.NameKind // KindNone to use the kind of the metric's history
+	kind     store.NameType // TypeNone to use the kind of the metric's history
 	step     metering.Step
 	from, to bound
 
@@ -84,8 +84,8 @@ func ParseQuery(params url.Values) (q Query, err error) {
 		return q, quipu.Invalid("name", `must not contain "{": omit the labels, and select them with the parameters "label" and "by"`)
 	}
 	if params.Has("kind") {
-		kinds := map[string]store.NameKind{"counter": store.KindCounter, "set": store.KindItems}
-		if q.kind = kinds[params.Get("kind")]; q.kind == store.KindNone {
+		kinds := map[string]store.NameType{"counter": store.TypeCounter, "set": store.TypeSet}
+		if q.kind = kinds[params.Get("kind")]; q.kind == store.TypeNone {
 			return q, quipu.Invalid("kind", "must be counter or set, not %.64q", params.Get("kind"))
 		}
 	}

@@ -151,9 +151,9 @@ func (h *history) checkRetained(from, to time.Time, step metering.Step) error {
 }
 
 // checkBound returns an error if t is finer than the rollups around it.
-func (h *history) checkBound(field string, t time.Time, kind store.NameKind) error {
+func (h *history) checkBound(field string, t time.Time, kind store.NameType) error {
 	switch {
-	case kind == store.KindItems:
+	case kind == store.TypeSet:
 		return checkAligned(field, t, metering.Day, "distinct items are kept per day")
 	case h.hoursExpired(t):
 		return checkAligned(field, t, metering.Day, "the hours of that month have expired")

@@ -314,7 +314,7 @@ func (r *request) decideRetries(ctx context.Context, events []int) error {
 	for _, i := range events {
 		field := r.events[i].recordField()
 		for _, name := range hashes {
-			reads = append(reads, store.Op{Kind: store.KindGetField, Tenant: r.tenant, Name: name, Member: string(field[:])})
+			reads = append(reads, store.Op{Kind: store.OpGetField, Tenant: r.tenant, Name: name, Member: string(field[:])})
 		}
 	}
 	results, err := metering.ReadAll(ctx, r.backend, reads...)

@@ -57,7 +57,7 @@ func TestRejections(t *testing.T) {
 	f.expectRows("name=s", "2026-03-10T00:00:00Z,1")
 	f.expectRows("name=fourth")
 
-	f.apply(store.Op{Kind: store.KindReset, Tenant: tenant, Name: "big"})
+	f.apply(store.Op{Kind: store.OpReset, Tenant: tenant, Name: "big"})
 	f.expect("overflow accepted", add("8", "big", "8", nil), add("5", "big", "7", nil)) // only the rollups are nearly full
 	f.expectTotal("big", "7")
 	f.expectRows("name=big&step=hour", noon+","+largest)
@@ -124,7 +124,7 @@ func TestTenantDeletedDuringRequest(t *testing.T) {
 	f := newFixture(t, "Asia/Tokyo", noon)
 	f.acceptAll(add("a", "c", "1", nil))
 	f.beforeCommit = f.once(func() {
-		f.apply(store.Op{Kind: store.KindDropTenant, Tenant: tenant})
+		f.apply(store.Op{Kind: store.OpDropTenant, Tenant: tenant})
 		f.cfg.TimeZone = "UTC"
 	})
 	f.acceptAll(add("b", "c", "2", nil))
@@ -257,7 +257,7 @@ func TestRecordGoneBeforeLookup(t *testing.T) {
 	f.acceptAll(event)
 	f.beforeRead = func() {
 		f.beforeRead = nil
-		f.apply(store.Op{Kind: store.KindDropTenant, Tenant: tenant})
+		f.apply(store.Op{Kind: store.OpDropTenant, Tenant: tenant})
 	}
 	f.acceptAll(event, add("2", "c", "2", nil))
 	f.expectTotal("c", "3")
@@ -326,7 +326,7 @@ func retryWhileCounting(f *fixture, events []Event) (attempts int) {
 			}
 			return attempts
 		}
-		total := int(f.apply(store.Op{Kind: store.KindStat, Tenant: tenant, Name: "c"}).Value.Floor())
+		total := int(f.apply(store.Op{Kind: store.OpStat, Tenant: tenant, Name: "c"}).Value.Floor())
 		if total <= counted || total > len(events) || !errors.Is(err, quipu.ErrUnknown) {
 			f.t.Fatalf("attempt %d: the total went from %d to %d, with %v; want progress and an unknown outcome", attempts, counted, total, err)
 		}

@@ -148,9 +148,9 @@ func (b *builder) plan(ctx context.Context) (err error) {
 	return nil
 }
 
-func (r *Reporter) kindOf(ctx context.Context, q *Query) (store.NameKind, error) {
+func (r *Reporter) kindOf(ctx context.Context, q *Query) (store.NameType, error) {
 	kind := q.kind
-	if kind == store.KindNone {
+	if kind == store.TypeNone {
 		names, _, err := r.names(ctx, q.metric+"{", "", 2)
 		switch {
 		case err != nil:
@@ -160,10 +160,10 @@ func (r *Reporter) kindOf(ctx context.Context, q *Query) (store.NameKind, error)
 		case len(names) == 1:
 			kind = names[0].Kind
 		default:
-			kind = store.KindCounter
+			kind = store.TypeCounter
 		}
 	}
-	if kind == store.KindItems && q.step <= metering.Hour {
+	if kind == store.TypeSet && q.step <= metering.Hour {
 		return kind, quipu.Invalid("step", "must be day or longer for a set: distinct items are not kept per hour")
 	}
 	return kind, nil
@@ -212,7 +212,7 @@ func (b *builder) add(ctx context.Context, rollup *storedRollup) error {
 		return nil
 	}
 	s, err := b.addToRow(m.labels, rollup.value)
-	if err != nil || rollup.Kind != store.KindItems {
+	if err != nil || rollup.Kind != store.TypeSet {
 		return err
 	}
 	s.sets = append(s.sets, rollup.name)

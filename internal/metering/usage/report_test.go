@@ -245,13 +245,13 @@ func TestReportLimits(t *testing.T) {
 		query       Query
 		label, want string
 	}{
-		{Query{kind: store.KindCounter, allLabels: true}, `{k="%06d"}`, "50000 rows"},
-		{Query{kind: store.KindCounter, allLabels: true, limit: 100}, `{k%06d="v"}`, "64 label names"},
-		{Query{kind: store.KindItems}, `{k="%06d"}`, "1000000 items"},
-		{Query{kind: store.KindCounter, filters: map[string][]string{"k": {"000007"}}}, `{k="%06d"}`, ""},
+		{Query{kind: store.TypeCounter, allLabels: true}, `{k="%06d"}`, "50000 rows"},
+		{Query{kind: store.TypeCounter, allLabels: true, limit: 100}, `{k%06d="v"}`, "64 label names"},
+		{Query{kind: store.TypeSet}, `{k="%06d"}`, "1000000 items"},
+		{Query{kind: store.TypeCounter, filters: map[string][]string{"k": {"000007"}}}, `{k="%06d"}`, ""},
 	} {
 		r := f.reporter()
-		r.Reader = &endlessHistory{Reader: f, label: tc.label, rollup: store.ListEntry{Kind: tc.query.kind, Value: quipu.Int(20)}}
+		r.Reader = &endlessHistory{Reader: f, label: tc.label, rollup: store.ListEntry{Type: tc.query.kind, Value: quipu.Int(20)}}
 		tc.query.metric, tc.query.step = "m", metering.Day
 		report, err := r.Report(t.Context(), tc.query)
 		if tc.want == "" && (err != nil || len(report.Rows) != 1 || report.Rows[0].Value != quipu.Int(20)) {
@@ -267,12 +267,12 @@ func TestMoreSeriesThanCached(t *testing.T) {
 	f := newFixture(t, "UTC", noon)
 	f.acceptAll(add("1", "c", "1", nil))
 	r, reserved := f.reporter(), 0
-	r.Reader = &endlessHistory{Reader: f, label: `{k="%06d"}`, rollup: store.ListEntry{Kind: store.KindCounter, Value: quipu.Int(20)}}
+	r.Reader = &endlessHistory{Reader: f, label: `{k="%06d"}`, rollup: store.ListEntry{Type: store.TypeCounter, Value: quipu.Int(20)}}
 	r.Reserve = func(bytes int) error {
 		reserved += bytes
 		return nil
 	}
-	query := Query{metric: "m", kind: store.KindCounter, step: metering.Day, filters: map[string][]string{"k": {"000007", "049999"}}}
+	query := Query{metric: "m", kind: store.TypeCounter, step: metering.Day, filters: map[string][]string{"k": {"000007", "049999"}}}
 	if report, err := r.Report(t.Context(), query); err != nil || len(report.Rows) != 1 || report.Rows[0].Value != quipu.Int(40) {
 		t.Errorf("got %+v, %v; want 40", report, err)
 	}

@@ -56,7 +56,7 @@ func (b *builder) scan(ctx context.Context) error {
 
 func (b *builder) newIterators(ctx context.Context) ([]iterator, error) {
 	if b.query.perSubject() {
-		if b.query.kind == store.KindCounter {
+		if b.query.kind == store.TypeCounter {
 			return b.newFieldIterators(ctx)
 		}
 		if _, err := b.readRevision(ctx); err != nil {
@@ -73,9 +73,9 @@ func (b *builder) newIterators(ctx context.Context) ([]iterator, error) {
 // readRevision sets b.revision. The same read returns the state of the given names.
 func (b *builder) readRevision(ctx context.Context, names ...string) ([]store.Result, error) {
 	const absent = tombstonePrefix // an absent name has the revision of the store
-	reads := []store.Op{{Kind: store.KindStat, Tenant: b.Tenant, Name: absent}}
+	reads := []store.Op{{Kind: store.OpStat, Tenant: b.Tenant, Name: absent}}
 	for _, name := range names {
-		reads = append(reads, store.Op{Kind: store.KindStat, Tenant: b.Tenant, Name: name})
+		reads = append(reads, store.Op{Kind: store.OpStat, Tenant: b.Tenant, Name: name})
 	}
 	results, err := metering.ReadAll(ctx, b.Reader, reads...)
 	if err != nil {
@@ -133,7 +133,7 @@ func (it *rollupIterator) load(ctx context.Context) (bool, error) {
 	}
 	if e := &it.entries[0]; e.Name != it.current.name {
 		rollup, ok := metering.ParseRollup(e.Name)
-		if !ok || e.Kind != rollup.Kind {
+		if !ok || e.Type != rollup.Kind {
 			return false, &quipu.Error{Code: quipu.CodeWrongKind, Message: fmt.Sprintf("the hidden name %q is not a valid rollup", e.Name)}
 		}
 		it.current = storedRollup{rollup, e.Name, e.Value}

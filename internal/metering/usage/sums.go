@@ -71,7 +71,7 @@ func (b *builder) newFieldIterators(ctx context.Context) ([]iterator, error) {
 		if !stats[i].Existed {
 			continue
 		}
-		if stats[i].Kind != store.KindSums { // a listing would be empty
+		if stats[i].Type != store.TypeSums { // a listing would be empty
 			return nil, invalidSums(name)
 		}
 		it := b.newFieldIterator(b.spans[i], name)
@@ -84,7 +84,7 @@ func (b *builder) newFieldIterators(ctx context.Context) ([]iterator, error) {
 }
 
 func (b *builder) newFieldIterator(s span, name string) *fieldIterator {
-	req := store.ListRequest{Target: store.ListItems, Kind: store.KindSums, Name: name}
+	req := store.ListRequest{Target: store.ListItems, Type: store.TypeSums, Name: name}
 	if q := b.query; q.allSubjects() {
 		req.After = strings.TrimSuffix(metering.FieldPrefix(q.cursor.Subject), " ")
 	} else {

@@ -74,7 +74,7 @@ type fakeFields struct {
 }
 
 func (r fakeFields) List(ctx context.Context, req store.ListRequest) (page store.ListPage, _ error) {
-	if req.Kind != store.KindSums {
+	if req.Type != store.TypeSums {
 		return r.Reader.List(ctx, req)
 	}
 	for _, field := range r.fields {
@@ -145,7 +145,7 @@ func TestInvalidSums(t *testing.T) {
 			t.Errorf("%+v: got %v, want ErrWrongKind", field, err)
 		}
 	}
-	f.apply(store.Op{Kind: store.KindAdd, Tenant: tenant, Name: metering.SumsName("d", metering.Day, *at("2026-03-01T00:00:00Z"))})
+	f.apply(store.Op{Kind: store.OpAdd, Tenant: tenant, Name: metering.SumsName("d", metering.Day, *at("2026-03-01T00:00:00Z"))})
 	f.expectError("name=d&subject=ann", "does not hold valid sums")
 }
 

@@ -68,7 +68,7 @@ func (f *fixture) now() time.Time { return time.UnixMilli(f.nowMs.Load()) }
 // advance moves the clock and log time.
 func (f *fixture) advance(d time.Duration) {
 	f.nowMs.Add(d.Milliseconds())
-	f.apply(store.Op{Kind: store.KindAdd, Tenant: "other", Name: "tick"})
+	f.apply(store.Op{Kind: store.OpAdd, Tenant: "other", Name: "tick"})
 }
 
 func (f *fixture) apply(op store.Op) store.Result {
@@ -183,7 +183,7 @@ func repeat(s Status, n int) string { return strings.TrimSpace(strings.Repeat(s.
 
 func (f *fixture) expectTotal(series, want string) {
 	f.t.Helper()
-	if got := f.apply(store.Op{Kind: store.KindStat, Tenant: tenant, Name: series}); got.Value.String() != want {
+	if got := f.apply(store.Op{Kind: store.OpStat, Tenant: tenant, Name: series}); got.Value.String() != want {
 		f.t.Errorf("total of %s: got %v, want %s", series, got.Value, want)
 	}
 }

@@ -105,7 +105,7 @@ type counterOp struct {
 }
 
 func newCounterOp(node, name string) counterOp {
-	op := store.Op{Kind: store.KindAdd, Tenant: quipu.NodeTenant, Name: node + "/" + name}
+	op := store.Op{Kind: store.OpAdd, Tenant: quipu.NodeTenant, Name: node + "/" + name}
 	return counterOp{op: op, hash: store.Hash(op.Tenant, op.Name)}
 }
 
@@ -301,7 +301,7 @@ func (m *Meter) Counters(ctx context.Context, r Reader) ([]wire.NodeCounter, err
 	ops := make([]store.Op, len(counters))
 	for i, c := range counters {
 		ops[i] = newCounterOp(m.cfg.Node, c.Name).op
-		ops[i].Kind = store.KindGet
+		ops[i].Kind = store.OpGet
 	}
 	results := make([]store.Result, len(ops))
 	if err := r.Read(ctx, ops, results); err != nil {
@@ -355,7 +355,7 @@ type Lister interface {
 func Lifetime(ctx context.Context, l Lister, node string) (map[string]int64, error) {
 	counters := make(map[string]int64)
 	req := store.ListRequest{
-		Target: store.ListNames, Tenant: quipu.NodeTenant, Prefix: node + "/", Kind: store.KindCounter, Limit: limit.ListPage,
+		Target: store.ListNames, Tenant: quipu.NodeTenant, Prefix: node + "/", Type: store.TypeCounter, Limit: limit.ListPage,
 	}
 	for {
 		page, err := l.List(ctx, req)

@@ -83,7 +83,7 @@ func (n *testNode) stop() {
 
 func (n *testNode) add() quipu.Code {
 	results := make([]store.Result, 1)
-	op := store.Op{Kind: store.KindAdd, Tenant: quipu.DefaultTenant, Name: "hits", Value: quipu.Int(1)}
+	op := store.Op{Kind: store.OpAdd, Tenant: quipu.DefaultTenant, Name: "hits", Value: quipu.Int(1)}
 	n.pool.Do(context.Background(), []store.Op{op}, nil, results)
 	n.requests.Add(1)
 	return results[0].Code
@@ -144,10 +144,10 @@ func TestSplitSubmission(t *testing.T) {
 		shards.Inject(1, memstore.FailBefore)
 		shards.Inject(2, memstore.LoseResult)
 		ops := []store.Op{
-			{Kind: store.KindAdd, Tenant: "t0", Name: "a"},
-			{Kind: store.KindAdd, Tenant: "t1", Name: "a"},
-			{Kind: store.KindAdd, Tenant: "t2", Name: "a"},
-			{Kind: store.KindDropAll},
+			{Kind: store.OpAdd, Tenant: "t0", Name: "a"},
+			{Kind: store.OpAdd, Tenant: "t1", Name: "a"},
+			{Kind: store.OpAdd, Tenant: "t2", Name: "a"},
+			{Kind: store.OpDropAll},
 		}
 		shards.Do(t.Context(), ops, nil, make([]store.Result, len(ops)))
 		time.Sleep(2 * activePeriod)

@@ -400,7 +400,7 @@ func TestSmallDeletionIsPurged(t *testing.T) {
 		if !isStored() {
 			f.Fatal("the name is not visible in any blob")
 		}
-		f.write(o, store.Op{Kind: store.KindDelete, Tenant: "t", Name: secret})
+		f.write(o, store.Op{Kind: store.OpDelete, Tenant: "t", Name: secret})
 		f.cfg.tickInterval = 100 * time.Hour
 		for range 2 {
 			f.acquire()

@@ -120,7 +120,7 @@ func encodeBatch(incarnation [16]byte, sequence uint64, b *store.Batch) []byte {
 }
 
 func (s *localStore) apply(incarnation [16]byte, sequence uint64, b *store.Batch) (status store.ApplyStatus, err error) {
-	if slices.ContainsFunc(b.Records, func(r store.Record) bool { return r.Op.Kind == store.KindQuota }) {
+	if slices.ContainsFunc(b.Records, func(r store.Record) bool { return r.Op.Kind == store.OpQuota }) {
 		before := s.Stats().Ledger.ApplyCacheMisses
 		defer func() { s.quotaMisses.Add(s.Stats().Ledger.ApplyCacheMisses - before) }()
 	}

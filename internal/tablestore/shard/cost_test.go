@@ -166,7 +166,7 @@ func TestCostAfterDroppingTenant(t *testing.T) {
 	run(t, func(f *fixture) {
 		o := f.acquire()
 		f.writeMany(o, manyNames(), hashedAdd)
-		f.expectReclaimed(func() { f.write(o, store.Op{Kind: store.KindDropTenant, Tenant: "t"}) })
+		f.expectReclaimed(func() { f.write(o, store.Op{Kind: store.OpDropTenant, Tenant: "t"}) })
 	})
 }
 
@@ -175,7 +175,7 @@ func TestCostAfterDroppingTenantWithTTLs(t *testing.T) {
 	run(t, func(f *fixture) {
 		o := f.acquire()
 		f.writeMany(o, manyNames(), func(i int) store.Op { return expiringAdd(i, 30*24*time.Hour) })
-		f.expectReclaimed(func() { f.write(o, store.Op{Kind: store.KindDropTenant, Tenant: "t"}) })
+		f.expectReclaimed(func() { f.write(o, store.Op{Kind: store.OpDropTenant, Tenant: "t"}) })
 	})
 }
 
@@ -221,7 +221,7 @@ func TestCostOfSmallDeletion(t *testing.T) {
 		// The first lookup also reads the Bloom filters.
 		const filterBytesPerName = 2
 		f.expectCost(o, cost{calls: smallCost.calls, bytes: smallCost.bytes + manyNames()*filterBytesPerName}, func() {
-			f.writeMany(o, 3, func(i int) store.Op { return store.Op{Kind: store.KindDelete, Tenant: "t", Name: hashedAdd(i).Name} })
+			f.writeMany(o, 3, func(i int) store.Op { return store.Op{Kind: store.OpDelete, Tenant: "t", Name: hashedAdd(i).Name} })
 			time.Sleep(30 * time.Minute)
 		})
 		f.expectValue(o, hashedAdd(0).Name, 0)
@@ -261,7 +261,7 @@ func TestCostOfRareWrites(t *testing.T) {
 
 // newField adds a field to a large hash, as an event does with its ID.
 func newField(i int) store.Op {
-	op := store.Op{Kind: store.KindSetField, Tenant: "t", Name: "ids", Member: hashedAdd(i).Name}
+	op := store.Op{Kind: store.OpSetField, Tenant: "t", Name: "ids", Member: hashedAdd(i).Name}
 	op.Options = &store.Options{If: store.Precondition{Kind: store.IfItemAbsent}}
 	return op
 }
@@ -277,7 +277,7 @@ func TestCostOfNewFields(t *testing.T) {
 		reads := make([]store.Op, added)
 		for i := range reads {
 			reads[i] = newField(n + i)
-			reads[i].Kind = store.KindGetField
+			reads[i].Kind = store.OpGetField
 		}
 		f.expectCost(o, cost{calls: smallCost.calls + added/100, bytes: f.totalBlobBytes() / 2}, func() {
 			f.expectError(o.Read(f.Context(), reads, make([]store.Result, added)), nil)
@@ -294,7 +294,7 @@ func TestCostOfExpiredHash(t *testing.T) {
 		const ttl = 3 * time.Minute
 		o := f.acquire()
 		f.writeMany(o, manyNames(), newField)
-		f.write(o, store.Op{Kind: store.KindExpire, Tenant: "t", Name: "ids", Options: expiringAdd(0, ttl).Options})
+		f.write(o, store.Op{Kind: store.OpExpire, Tenant: "t", Name: "ids", Options: expiringAdd(0, ttl).Options})
 		before := o.storage.commitBytes.Load()
 		f.expectReclaimed(func() { time.Sleep(ttl) })
 		if logged := o.storage.commitBytes.Load() - before; logged > 16<<10 {

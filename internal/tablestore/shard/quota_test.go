@@ -138,7 +138,7 @@ func (c quotaCommit) prepare(f *fixture, o *owner, n, room int) (ops []store.Op)
 		}
 		if c.want == quotarules.Damaged {
 			op := store.Op{Tenant: padded(tenant, c.tenantBytes), Name: quotarules.LatestPrefix + padded(0, c.nameBytes)}
-			for _, op.Kind = range []store.Kind{store.KindDelete, store.KindSet} {
+			for _, op.Kind = range []store.Kind{store.OpDelete, store.OpSet} {
 				setup = append(setup, op)
 			}
 		}

@@ -177,16 +177,16 @@ func (s *simulation) anyOwner() *Shard {
 }
 
 // probe is the first operation of each batch. Its result holds the batch's revision and log time.
-var probe = store.Op{Kind: store.KindGet, Tenant: "probe", Name: "absent"}
+var probe = store.Op{Kind: store.OpGet, Tenant: "probe", Name: "absent"}
 
 func (s *simulation) randomOp(kinds ...store.Kind) store.Op {
 	op := store.Op{Kind: kinds[s.intn(len(kinds))], Tenant: fmt.Sprint("t", s.intn(2)), Name: fmt.Sprint("c", s.intn(30))}
 	switch op.Kind {
-	case store.KindAdd:
+	case store.OpAdd:
 		op.Value = quipu.Int(int64(1 + s.intn(9)))
-	case store.KindAddItem, store.KindRemoveItem, store.KindHasItem:
+	case store.OpAddItem, store.OpRemoveItem, store.OpHasItem:
 		op.Name, op.Member = fmt.Sprint("s", s.intn(3)), fmt.Sprint(s.intn(10))
-	case store.KindAddCells, store.KindInsertFields:
+	case store.OpAddCells, store.OpInsertFields:
 		var list store.FieldList
 		for range 1 + s.intn(3) {
 			list.Add(fmt.Append(nil, s.intn(100)), store.Cell{Index: uint16(s.intn(3)), Value: quipu.Int(1)})
@@ -199,12 +199,12 @@ func (s *simulation) randomOp(kinds ...store.Kind) store.Op {
 func (s *simulation) randomBatch(ids *store.IDSource, earlier *[]store.Op) *store.Batch {
 	ops := []store.Op{probe}
 	for range 1 + s.intn(4) {
-		op := s.randomOp(store.KindAdd, store.KindAdd, store.KindAdd, store.KindDelete, store.KindAddItem, store.KindRemoveItem)
+		op := s.randomOp(store.OpAdd, store.OpAdd, store.OpAdd, store.OpDelete, store.OpAddItem, store.OpRemoveItem)
 		switch n := s.intn(1000); {
 		case n < 2:
-			op = store.Op{Kind: store.KindDropTenant, Tenant: op.Tenant}
+			op = store.Op{Kind: store.OpDropTenant, Tenant: op.Tenant}
 		case n < 10:
-			op = store.Op{Kind: store.KindDelete, Tenant: op.Tenant, Name: "s0"}
+			op = store.Op{Kind: store.OpDelete, Tenant: op.Tenant, Name: "s0"}
 		case n < 200:
 			op.Options = &store.Options{ID: ids.Next()}
 			*earlier = append(*earlier, op)
@@ -216,7 +216,7 @@ func (s *simulation) randomBatch(ids *store.IDSource, earlier *[]store.Op) *stor
 		ops = append(ops, op)
 	}
 	if s.intn(3) == 0 {
-		ops = append(ops, s.randomOp(store.KindAddCells, store.KindInsertFields))
+		ops = append(ops, s.randomOp(store.OpAddCells, store.OpInsertFields))
 	}
 	return batchOf(ops...)
 }
@@ -270,14 +270,14 @@ func (s *simulation) readUntilDone() {
 
 func (s *simulation) read(o *Shard) {
 	seen := observation{minRevision: s.observe(0)}
-	op := s.randomOp(store.KindStat, store.KindHasItem)
+	op := s.randomOp(store.OpStat, store.OpHasItem)
 	if s.intn(2) == 0 {
 		req := store.ListRequest{Tenant: op.Tenant, Limit: limit.ListPage}
 		if s.intn(3) == 0 {
-			op = s.randomOp(store.KindAddCells, store.KindInsertFields)
+			op = s.randomOp(store.OpAddCells, store.OpInsertFields)
 		}
-		if op.Kind != store.KindStat {
-			req.Target, req.Name, req.Kind = store.ListItems, op.Name, op.Kind.NameKind()
+		if op.Kind != store.OpStat {
+			req.Target, req.Name, req.Type = store.ListItems, op.Name, op.Kind.NameType()
 		}
 		page, err := o.List(s.Context(), req)
 		if err != nil {

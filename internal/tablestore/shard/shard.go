@@ -36,7 +36,7 @@ import (
 
 const (
 	// MaxBatchBytes limits the store.Batch.Bytes of a batch, and of all batches in one commit. A write set is at
-	// most 7.7 times as large, which store.KindAddCells can reach, so it always fits in a record.
+	// most 7.7 times as large, which store.OpAddCells can reach, so it always fits in a record.
 	MaxBatchBytes = limit.ShardBatchBytes
 	// IncarnationTimeout is the log time after which an idle incarnation is forgotten.
 	IncarnationTimeout = 10 * time.Minute

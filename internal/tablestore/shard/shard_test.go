@@ -113,7 +113,7 @@ func (f *fixture) expectError(err, want error) {
 }
 
 func add(name string, delta int64) store.Op {
-	return store.Op{Kind: store.KindAdd, Tenant: "t", Name: name, Value: quipu.Int(delta)}
+	return store.Op{Kind: store.OpAdd, Tenant: "t", Name: name, Value: quipu.Int(delta)}
 }
 
 func batchOf(ops ...store.Op) *store.Batch {
@@ -146,7 +146,7 @@ func (f *fixture) write(o *owner, ops ...store.Op) {
 
 func (o *owner) get(ctx context.Context, name string) (int64, error) {
 	results := make([]store.Result, 1)
-	err := o.Read(ctx, []store.Op{{Kind: store.KindGet, Tenant: "t", Name: name}}, results)
+	err := o.Read(ctx, []store.Op{{Kind: store.OpGet, Tenant: "t", Name: name}}, results)
 	return results[0].Value.Floor(), err
 }
 
@@ -300,7 +300,7 @@ func TestLargestBatches(t *testing.T) {
 func TestLargestCommitOfSums(t *testing.T) {
 	var shortest store.FieldList
 	shortest.Add([]byte("f"), store.Cell{})
-	free := shortest.Size(store.KindAddCells) - shortest.Size(store.KindInsertFields)
+	free := shortest.Size(store.OpAddCells) - shortest.Size(store.OpInsertFields)
 	// The worst list has the longest fields that add nothing to its cost. Only their mean length
 	// matters. Further operations cost more than they write.
 	field := func(i int) []byte { return fmt.Appendf(nil, "%0*d", 1+free, i) }
@@ -312,7 +312,7 @@ func TestLargestCommitOfSums(t *testing.T) {
 		rng := rand.New(rand.NewPCG(1, 2))
 		var rewrite store.FieldList
 		var fills []store.Op
-		for i := 0; rewrite.Size(store.KindAddCells) < MaxBatchBytes-256; i++ {
+		for i := 0; rewrite.Size(store.OpAddCells) < MaxBatchBytes-256; i++ {
 			rewrite.Add(field(i), store.Cell{Value: quipu.Int(1)})
 			var fill store.FieldList
 			for j := range uint16(store.MaxCells) {
@@ -323,14 +323,14 @@ func TestLargestCommitOfSums(t *testing.T) {
 				fraction := quipu.FractionScale - 1 - rng.Uint64N(1<<59)
 				fill.Add(field(i), store.Cell{Index: -j, Value: quipu.NewDecimal(whole, fraction)})
 			}
-			fills = append(fills, fill.Op(store.KindAddCells, "t", "n"))
+			fills = append(fills, fill.Op(store.OpAddCells, "t", "n"))
 		}
 		for ops := range slices.Chunk(fills, MaxBatchBytes/store.MaxEncodedOpSize(&fills[0])) {
 			f.write(o, ops...)
 		}
 
 		before := o.Stats().CommitBytes
-		f.write(o, rewrite.Op(store.KindAddCells, "t", "n"))
+		f.write(o, rewrite.Op(store.OpAddCells, "t", "n"))
 		got := int(o.Stats().CommitBytes - before)
 		f.Logf("the record has %d of %d bytes", got, ring.MaxRecordBytes)
 		if least := rewrite.Len() * (free + store.MaxSumBytes); got < least {

@@ -93,7 +93,7 @@ func (r *Recorder) SumBounds(name string) (lower, upper int64) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for _, c := range r.calls {
-		if c.op.Name != name || c.op.Kind != store.KindAdd {
+		if c.op.Name != name || c.op.Kind != store.OpAdd {
 			continue
 		}
 		switch c.outcome() {
@@ -164,7 +164,7 @@ func formatOps(ops []porcupine.Operation) string {
 // state is the state of one counter or item set. The zero value means that it does not exist.
 // Porcupine compares states with ==.
 type state struct {
-	kind  store.NameKind
+	kind  store.NameType
 	value quipu.Decimal
 	items string // sorted and newline-terminated
 }
@@ -188,31 +188,31 @@ var specification = porcupine.Model{
 }
 
 // step applies op to s according to docs/reference/semantics.md. It computes only the result's Code,
-// Value and MemberExisted. It does not model request IDs, expiry, overflow, or preconditions except that of KindAddItem.
+// Value and MemberExisted. It does not model request IDs, expiry, overflow, or preconditions except that of OpAddItem.
 func step(s state, op *store.Op) (state, store.Result) {
 	if op.Kind.Accepts(store.ArgField) {
 		return stepField(s, *op)
 	}
-	requiredKind := store.KindCounter
+	requiredKind := store.TypeCounter
 	switch op.Kind {
-	case store.KindCount, store.KindHasItem, store.KindAddItem, store.KindRemoveItem:
-		requiredKind = store.KindItems
-	case store.KindDelete:
+	case store.OpCount, store.OpHasItem, store.OpAddItem, store.OpRemoveItem:
+		requiredKind = store.TypeSet
+	case store.OpDelete:
 		requiredKind = s.kind
 	}
-	if s.kind != store.KindNone && s.kind != requiredKind {
+	if s.kind != store.TypeNone && s.kind != requiredKind {
 		return s, store.Result{Code: quipu.CodeWrongKind}
 	}
 	line := op.Member + "\n"
 	has := strings.Contains("\n"+s.items, "\n"+line)
 	switch op.Kind {
-	case store.KindGet:
+	case store.OpGet:
 		return s, s.result()
-	case store.KindCount:
+	case store.OpCount:
 		return s, store.Result{Value: quipu.Int(s.count())}
-	case store.KindHasItem:
+	case store.OpHasItem:
 		return s, store.Result{Value: quipu.Int(s.count()), MemberExisted: has}
-	case store.KindAdd:
+	case store.OpAdd:
 		if op.IntegerOnly && !s.value.IsInteger() {
 			return s, store.Result{Code: quipu.CodeNotInteger}
 		}
@@ -220,25 +220,25 @@ func step(s state, op *store.Op) (state, store.Result) {
 		if o := op.Options; o != nil && (o.Upper != nil && sum.Cmp(*o.Upper) > 0 || o.Lower != nil && sum.Cmp(*o.Lower) < 0) {
 			return s, store.Result{Code: quipu.CodeOutOfBounds}
 		}
-		s = state{kind: store.KindCounter, value: sum}
+		s = state{kind: store.TypeCounter, value: sum}
 		return s, s.result()
-	case store.KindSet:
-		s = state{kind: store.KindCounter, value: op.Value}
+	case store.OpSet:
+		s = state{kind: store.TypeCounter, value: op.Value}
 		return s, s.result()
-	case store.KindReset:
+	case store.OpReset:
 		s.value = quipu.Decimal{}
 		return s, store.Result{}
-	case store.KindDelete:
+	case store.OpDelete:
 		return state{}, store.Result{}
-	case store.KindAddItem:
+	case store.OpAddItem:
 		if has && op.Options != nil && op.Options.If.Kind == store.IfItemAbsent {
 			return s, store.Result{Code: quipu.CodePrecondition}
 		}
 		if !has {
-			s.kind, s.items = store.KindItems, insertLine(s.items, line)
+			s.kind, s.items = store.TypeSet, insertLine(s.items, line)
 		}
 		return s, store.Result{Value: quipu.Int(s.count()), MemberExisted: has}
-	case store.KindRemoveItem:
+	case store.OpRemoveItem:
 		if has {
 			s.items = removeLine(s.items, line)
 			if s.items == "" { // an empty set does not exist
@@ -253,7 +253,7 @@ func step(s state, op *store.Op) (state, store.Result) {
 
 // stepField treats a field as a counter of its own. It assumes that only field operations use the name of the hash.
 func stepField(s state, op store.Op) (state, store.Result) {
-	existed := s.kind != store.KindNone
+	existed := s.kind != store.TypeNone
 	op.Kind = counterKinds[op.Kind]
 	s, result := step(s, &op)
 	result.MemberExisted = existed
@@ -261,8 +261,8 @@ func stepField(s state, op store.Op) (state, store.Result) {
 }
 
 var counterKinds = map[store.Kind]store.Kind{
-	store.KindGetField: store.KindGet, store.KindAddField: store.KindAdd,
-	store.KindSetField: store.KindSet, store.KindRemoveField: store.KindDelete,
+	store.OpGetField: store.OpGet, store.OpAddField: store.OpAdd,
+	store.OpSetField: store.OpSet, store.OpRemoveField: store.OpDelete,
 }
 
 func (s state) result() store.Result {

@@ -11,11 +11,11 @@ import (
 const checkTimeout = 20 * time.Second
 
 func add(name string, delta int64) store.Op {
-	return store.Op{Kind: store.KindAdd, Tenant: quipu.DefaultTenant, Name: name, Value: quipu.Int(delta)}
+	return store.Op{Kind: store.OpAdd, Tenant: quipu.DefaultTenant, Name: name, Value: quipu.Int(delta)}
 }
 
 func get(name string) store.Op {
-	return store.Op{Kind: store.KindGet, Tenant: quipu.DefaultTenant, Name: name}
+	return store.Op{Kind: store.OpGet, Tenant: quipu.DefaultTenant, Name: name}
 }
 
 func item(kind store.Kind, id string) store.Op {
@@ -63,7 +63,7 @@ func record(events []event) *Recorder {
 func TestCheck(t *testing.T) {
 	unknown := store.Result{Code: quipu.CodeUnknown}
 	busy := store.Result{Code: quipu.CodeBusy}
-	inc, read, addItem := add("c", 1), get("c"), item(store.KindAddItem, "i")
+	inc, read, addItem := add("c", 1), get("c"), item(store.OpAddItem, "i")
 	bounded := add("c", 1)
 	bounded.Options = &store.Options{Upper: new(quipu.Int(1))}
 	for _, c := range []struct {
@@ -94,10 +94,10 @@ func TestCheck(t *testing.T) {
 		{"bound exceeded", []event{{1, 2, bounded, returns(1)}, {3, 4, bounded, returns(2)}}, false},
 		{"rejected below the bound", []event{{1, 2, bounded, store.Result{Code: quipu.CodeOutOfBounds}}}, false},
 		{"item added twice and removed", []event{
-			{1, 2, addItem, returns(1)}, {3, 4, addItem, found(1)}, {5, 6, item(store.KindRemoveItem, "i"), found(0)},
+			{1, 2, addItem, returns(1)}, {3, 4, addItem, found(1)}, {5, 6, item(store.OpRemoveItem, "i"), found(0)},
 		}, true},
 		{"item reported as new twice", []event{{1, 4, addItem, returns(1)}, {2, 3, addItem, returns(1)}}, false},
-		{"lost item", []event{{1, 2, addItem, returns(1)}, {3, 4, item(store.KindCount, ""), returns(0)}}, false},
+		{"lost item", []event{{1, 2, addItem, returns(1)}, {3, 4, item(store.OpCount, ""), returns(0)}}, false},
 		{"counters are independent", []event{{1, 2, inc, returns(1)}, {3, 4, add("d", 1), returns(1)}}, true},
 	} {
 		t.Run(c.name, func(t *testing.T) {

@@ -85,7 +85,7 @@ func checkLinearizable(t *testing.T, s store.Store) {
 	for round := range rounds {
 		results := make([]store.Result, 1)
 		name := fmt.Sprint("sum", round)
-		ops := []store.Op{{Kind: store.KindGet, Tenant: quipu.DefaultTenant, Name: name}}
+		ops := []store.Op{{Kind: store.OpGet, Tenant: quipu.DefaultTenant, Name: name}}
 		if err := p.Read(context.Background(), ops, results); err != nil {
 			t.Fatal(err)
 		}
@@ -97,11 +97,11 @@ func checkLinearizable(t *testing.T, s store.Store) {
 
 // runRandomOp executes and records one random operation.
 func runRandomOp(p *pool.Pool, r *history.Recorder, rng *rand.Rand, round, client int) {
-	op := store.Op{Tenant: quipu.DefaultTenant, Name: fmt.Sprint("sum", round), Kind: store.KindAdd, Value: quipu.Int(int64(1 + rng.IntN(3)))}
+	op := store.Op{Tenant: quipu.DefaultTenant, Name: fmt.Sprint("sum", round), Kind: store.OpAdd, Value: quipu.Int(int64(1 + rng.IntN(3)))}
 	switch n := rng.IntN(20); {
 	case n < 4: // keep the add
 	case n < 6:
-		op.Kind, op.Value = store.KindGet, quipu.Int(0)
+		op.Kind, op.Value = store.OpGet, quipu.Int(0)
 	default:
 		// CheckSum requires that only adds change the "sum" counter, so use other names.
 		op.Name, op.Value = fmt.Sprint("c", rng.IntN(2), " ", round), quipu.Int(1)
@@ -110,17 +110,17 @@ func runRandomOp(p *pool.Pool, r *history.Recorder, rng *rand.Rand, round, clien
 		case 9:
 			op.Options = &store.Options{Upper: new(quipu.Int(3))}
 		case 10:
-			op.Kind, op.Value = store.KindSet, quipu.Int(int64(rng.IntN(3)))
+			op.Kind, op.Value = store.OpSet, quipu.Int(int64(rng.IntN(3)))
 		case 11:
-			op.Kind, op.Value = store.KindReset, quipu.Int(0)
+			op.Kind, op.Value = store.OpReset, quipu.Int(0)
 		case 12:
-			op.Kind, op.Value = store.KindDelete, quipu.Int(0)
+			op.Kind, op.Value = store.OpDelete, quipu.Int(0)
 		case 13, 14, 15:
-			op.Kind, op.Value = store.KindGet, quipu.Int(0)
+			op.Kind, op.Value = store.OpGet, quipu.Int(0)
 		default:
 			op.Name, op.Value, op.Member = fmt.Sprint("s", round), quipu.Int(0), fmt.Sprint("i", rng.IntN(3))
-			op.Kind = []store.Kind{store.KindAddItem, store.KindRemoveItem, store.KindHasItem, store.KindCount}[n-16]
-			if op.Kind == store.KindCount {
+			op.Kind = []store.Kind{store.OpAddItem, store.OpRemoveItem, store.OpHasItem, store.OpCount}[n-16]
+			if op.Kind == store.OpCount {
 				op.Member = ""
 			}
 		}

@@ -62,7 +62,7 @@ func checkBatch(t testing.TB, shard int, b *store.Batch) {
 		t.Errorf("shard %d received a batch of %d bytes, want at most %d", shard, b.Bytes, limit.ShardBatchBytes)
 	}
 	for i := range b.Records {
-		if op := &b.Records[i].Op; op.Kind != store.KindDropAll && ShardOf(op.Tenant) != shard {
+		if op := &b.Records[i].Op; op.Kind != store.OpDropAll && ShardOf(op.Tenant) != shard {
 			t.Errorf("shard %d received tenant %q, which is in shard %d", shard, op.Tenant, ShardOf(op.Tenant))
 		}
 	}

@@ -12,7 +12,7 @@ func Enable() (disable func()) {
 	current, required := ledger.MaxVersion, ledger.RequiredVersion
 	ledger.MaxVersion = current + 1
 	ledger.RequiredVersion = func(op *store.Op) uint64 {
-		if op.Kind == store.KindAddField {
+		if op.Kind == store.OpAddField {
 			return current + 1
 		}
 		return required(op)

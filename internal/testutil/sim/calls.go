@@ -17,7 +17,7 @@ import (
 // saw an outdated value is not linearizable.
 func (s *Sim) exerciseCalls(client int, next func()) {
 	const requests = 2
-	add := store.Op{Kind: store.KindAdd, Tenant: quipu.DefaultTenant, Name: fmt.Sprint("called-", int(s.now/time.Second)), Value: quipu.Int(1)}
+	add := store.Op{Kind: store.OpAdd, Tenant: quipu.DefaultTenant, Name: fmt.Sprint("called-", int(s.now/time.Second)), Value: quipu.Int(1)}
 	pending := requests
 	for range requests {
 		r := &request{sim: s, client: client, hasIDs: s.chance(70), ops: []store.Op{add}}
@@ -43,7 +43,7 @@ func (s *Sim) exerciseCalls(client int, next func()) {
 func (s *Sim) resultsOf(sub *pool.Submission) []store.Result {
 	results := slices.Clone(sub.Results)
 	for i := range results {
-		if sub.Ops[i].Kind == store.KindCall && results[i].Code == quipu.CodeOK {
+		if sub.Ops[i].Kind == store.OpCall && results[i].Code == quipu.CodeOK {
 			var value int64
 			if _, err := fmt.Sscan(results[i].Reply, &value); err != nil {
 				s.fail("call on %s: got the reply %q, want a value", sub.Ops[i].Name, results[i].Reply)

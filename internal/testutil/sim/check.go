@@ -31,7 +31,7 @@ func (s *Sim) check() error {
 		for i, name := range s.clients.hotNames {
 			results := make([]store.Result, 1)
 			reader, _ := n.proc.store.Stale()
-			get := []store.Op{{Kind: store.KindGet, Tenant: quipu.DefaultTenant, Name: name}}
+			get := []store.Op{{Kind: store.OpGet, Tenant: quipu.DefaultTenant, Name: name}}
 			if err := reader.Read(context.Background(), get, results); err != nil {
 				errorf("read from %s: %v", n.name, err)
 				continue
@@ -63,7 +63,7 @@ func (s *Sim) check() error {
 // must be right.
 func (s *Sim) checkStopped() error {
 	for _, name := range s.clients.hotNames {
-		get := &request{sim: s, readOnly: true, ops: []store.Op{{Kind: store.KindGet, Tenant: quipu.DefaultTenant, Name: name}}}
+		get := &request{sim: s, readOnly: true, ops: []store.Op{{Kind: store.OpGet, Tenant: quipu.DefaultTenant, Name: name}}}
 		lowest, _ := s.clients.sums.SumBounds(name)
 		s.startRequest(get, func(results []store.Result) {
 			if _, highest := s.clients.sums.SumBounds(name); results[0].Value.Floor() < lowest || results[0].Value.Floor() > highest {

@@ -143,7 +143,7 @@ func (s *Sim) addToHotCounters(client int, next func()) {
 		if !r.hasIDs {
 			name = c.hotNames[exactCounters+s.rng.IntN(hotCounters-exactCounters)]
 		}
-		op := store.Op{Kind: store.KindAdd, Tenant: quipu.DefaultTenant, Name: name, Value: quipu.Int(int64(1 + s.rng.IntN(9)))}
+		op := store.Op{Kind: store.OpAdd, Tenant: quipu.DefaultTenant, Name: name, Value: quipu.Int(int64(1 + s.rng.IntN(9)))}
 		calls = append(calls, c.sums.Invoke(client, op))
 		if r.hasIDs {
 			op.Options = &store.Options{ID: s.newRequestID()}
@@ -163,11 +163,11 @@ func (s *Sim) addToHotCounters(client int, next func()) {
 func (s *Sim) randomOp(client int, next func()) {
 	c := &s.clients
 	round := int(s.now / (1500 * time.Millisecond))
-	op := store.Op{Tenant: quipu.DefaultTenant, Name: fmt.Sprint("c", s.rng.IntN(3), "-", round), Kind: store.KindAdd, Value: quipu.Int(1)}
+	op := store.Op{Tenant: quipu.DefaultTenant, Name: fmt.Sprint("c", s.rng.IntN(3), "-", round), Kind: store.OpAdd, Value: quipu.Int(1)}
 	switch n := s.rng.IntN(25); {
 	case n >= 20:
 		op.Name, op.Value, op.Member = fmt.Sprint("h-", round), quipu.Int(0), fmt.Sprint("f", s.rng.IntN(2))
-		op.Kind = []store.Kind{store.KindAddField, store.KindAddField, store.KindSetField, store.KindRemoveField, store.KindGetField}[n-20]
+		op.Kind = []store.Kind{store.OpAddField, store.OpAddField, store.OpSetField, store.OpRemoveField, store.OpGetField}[n-20]
 		if op.Kind.CreatesName() {
 			op.Value = quipu.Int(int64(s.rng.IntN(4)))
 		}
@@ -178,20 +178,20 @@ func (s *Sim) randomOp(client int, next func()) {
 	case n < 8:
 		op.Options = &store.Options{Upper: new(quipu.Int(3))}
 	case n < 9:
-		op.Kind, op.Value = store.KindSet, quipu.Int(int64(s.rng.IntN(4)))
+		op.Kind, op.Value = store.OpSet, quipu.Int(int64(s.rng.IntN(4)))
 	case n < 10:
-		op.Kind, op.Value = store.KindReset, quipu.Int(0)
+		op.Kind, op.Value = store.OpReset, quipu.Int(0)
 	case n < 11:
-		op.Kind, op.Value = store.KindDelete, quipu.Int(0)
+		op.Kind, op.Value = store.OpDelete, quipu.Int(0)
 	case n < 15:
-		op.Kind, op.Value = store.KindGet, quipu.Int(0)
+		op.Kind, op.Value = store.OpGet, quipu.Int(0)
 	default:
 		op.Name, op.Value, op.Member = fmt.Sprint("s-", round), quipu.Int(0), fmt.Sprint("i", s.rng.IntN(4))
-		op.Kind = []store.Kind{store.KindAddItem, store.KindAddItem, store.KindRemoveItem, store.KindHasItem, store.KindCount}[n-15]
-		if op.Kind == store.KindCount {
+		op.Kind = []store.Kind{store.OpAddItem, store.OpAddItem, store.OpRemoveItem, store.OpHasItem, store.OpCount}[n-15]
+		if op.Kind == store.OpCount {
 			op.Member = ""
 		}
-		if op.Kind == store.KindAddItem && s.chance(30) {
+		if op.Kind == store.OpAddItem && s.chance(30) {
 			op.Options = &store.Options{If: store.Precondition{Kind: store.IfItemAbsent}}
 		}
 	}
@@ -221,7 +221,7 @@ func (s *Sim) exerciseOverflow(client int, next func()) {
 	value := int64(math.MaxInt64 - 5)
 	r := &request{sim: s, client: client}
 	add := func(delta int64) {
-		r.ops = append(r.ops, store.Op{Kind: store.KindAdd, Tenant: quipu.DefaultTenant, Name: name, Value: quipu.Int(delta)})
+		r.ops = append(r.ops, store.Op{Kind: store.OpAdd, Tenant: quipu.DefaultTenant, Name: name, Value: quipu.Int(delta)})
 	}
 	add(value)
 	for range 2 + s.rng.IntN(6) {
@@ -260,7 +260,7 @@ func (s *Sim) exerciseExpiry(client int, next func()) {
 	}
 	ttl := s.between(100*time.Millisecond, maxTTL).Truncate(time.Millisecond)
 	r := &request{sim: s, client: client, ops: []store.Op{{
-		Kind: store.KindAdd, Tenant: quipu.DefaultTenant, Name: name, Value: quipu.Int(1),
+		Kind: store.OpAdd, Tenant: quipu.DefaultTenant, Name: name, Value: quipu.Int(1),
 		Options: &store.Options{Expiry: store.Expiry{Mode: store.ExpirySet, Ms: ttl.Milliseconds()}},
 	}}}
 	s.startRequest(r, func(results []store.Result) {
@@ -271,7 +271,7 @@ func (s *Sim) exerciseExpiry(client int, next func()) {
 		}
 		s.checkLogTime(r, created.Now)
 		s.after(s.between(0, 2*ttl), func() {
-			get := []store.Op{{Kind: store.KindGet, Tenant: quipu.DefaultTenant, Name: name}}
+			get := []store.Op{{Kind: store.OpGet, Tenant: quipu.DefaultTenant, Name: name}}
 			read := &request{sim: s, client: client, readOnly: true, throughLog: s.chance(50), ops: get}
 			s.startRequest(read, func(results []store.Result) {
 				if got := results[0]; got.Code == quipu.CodeOK {
@@ -308,7 +308,7 @@ func (s *Sim) checkLogTime(r *request, ms int64) {
 // The normal workload would hide a stuck node by retrying elsewhere.
 func (s *Sim) writeThroughEachNode(mayRetry bool) {
 	for _, n := range s.nodes {
-		r := &request{sim: s, target: n, ops: []store.Op{{Kind: store.KindAdd, Tenant: quipu.DefaultTenant, Name: "last", Value: quipu.Int(1)}}}
+		r := &request{sim: s, target: n, ops: []store.Op{{Kind: store.OpAdd, Tenant: quipu.DefaultTenant, Name: "last", Value: quipu.Int(1)}}}
 		s.startRequest(r, func(results []store.Result) {
 			switch code := results[0].Code; {
 			case code == quipu.CodeUnknown && mayRetry:
@@ -434,7 +434,7 @@ func (r *request) handleResults(results []store.Result) {
 	case code == quipu.CodeUnknown:
 		r.maybeApplied = r.maybeApplied || !r.readOnly
 		retry = r.hasIDs || r.readOnly
-	case code == store.CodeDeferred && r.ops[0].Kind == store.KindQuota:
+	case code == store.CodeDeferred && r.ops[0].Kind == store.OpQuota:
 		// The caller must correct the request.
 	case code.Retryable():
 		retry = true

@@ -34,7 +34,7 @@ func (s *Sim) addToSubject() store.Op {
 	sums[subject][hour], _ = sums[subject][hour].Add(eventValue)
 	var list store.FieldList
 	list.Add(fmt.Append(nil, subject), store.Cell{Index: uint16(hour), Value: eventValue})
-	return list.Op(store.KindAddCells, eventTenant, eventSubjects)
+	return list.Op(store.OpAddCells, eventTenant, eventSubjects)
 }
 
 // exerciseEvent counts one event without a request ID. A hidden name, item or field in the same atomic group rejects
@@ -43,32 +43,32 @@ func (s *Sim) exerciseEvent(client int, next func()) {
 	s.clients.lastNameSuffix++
 	s.clients.eventSum, _ = s.clients.eventSum.Add(eventValue)
 	id := fmt.Sprint(s.clients.lastNameSuffix)
-	record := store.Op{Kind: store.KindSet, Tenant: eventTenant, Name: naming.HiddenPrefix + id, Options: new(store.Options)}
+	record := store.Op{Kind: store.OpSet, Tenant: eventTenant, Name: naming.HiddenPrefix + id, Options: new(store.Options)}
 	record.Options.If.Kind = store.IfAbsent
 	if s.chance(50) {
-		record.Kind, record.Name, record.Member, record.Options.If.Kind = store.KindAddItem, naming.HiddenPrefix+"seen", id, store.IfItemAbsent
+		record.Kind, record.Name, record.Member, record.Options.If.Kind = store.OpAddItem, naming.HiddenPrefix+"seen", id, store.IfItemAbsent
 	}
-	add := store.Op{Kind: store.KindAdd, Tenant: eventTenant, Name: eventTotal, Value: eventValue}
+	add := store.Op{Kind: store.OpAdd, Tenant: eventTenant, Name: eventTotal, Value: eventValue}
 	from := s.rng.IntN(2)
-	rename := store.Op{Kind: store.KindRename, Tenant: eventTenant, Name: eventHashes[from]}
+	rename := store.Op{Kind: store.OpRename, Tenant: eventTenant, Name: eventHashes[from]}
 	rename.Options = &store.Options{NewName: eventHashes[1-from]}
 	addField := add
-	addField.Kind, addField.Name, addField.Member = store.KindAddField, rename.Options.NewName, fmt.Sprint("f", s.rng.IntN(3))
+	addField.Kind, addField.Name, addField.Member = store.OpAddField, rename.Options.NewName, fmt.Sprint("f", s.rng.IntN(3))
 	ops := []store.Op{add, rename, addField, s.addToSubject()}
 	var ids store.FieldList
 	ids.Add([]byte(id), store.Cell{})
 	switch s.clients.lastNameSuffix % 5 {
 	case 0:
-		check := store.Op{Kind: store.KindGetField, Tenant: eventTenant, Name: eventIDs, Member: id}
+		check := store.Op{Kind: store.OpGetField, Tenant: eventTenant, Name: eventIDs, Member: id}
 		record = check
-		record.Kind = store.KindSetField
+		record.Kind = store.OpSetField
 		check.Options = &store.Options{If: store.Precondition{Kind: store.IfItemAbsent}}
 		ops = append(ops, check)
 	case 1:
-		record = ids.Op(store.KindInsertFields, eventTenant, eventIDs)
+		record = ids.Op(store.OpInsertFields, eventTenant, eventIDs)
 	case 2:
-		ops = append(ops, ids.Op(store.KindRequireAbsent, eventTenant, eventIDs))
-		record = store.Op{Kind: store.KindSetField, Tenant: eventTenant, Name: eventIDs, Member: id}
+		ops = append(ops, ids.Op(store.OpRequireAbsent, eventTenant, eventIDs))
+		record = store.Op{Kind: store.OpSetField, Tenant: eventTenant, Name: eventIDs, Member: id}
 	}
 	ops = append(ops, record) // last, so that a duplicate needs a rollback
 
@@ -96,7 +96,7 @@ func (n *node) checkEvents(want quipu.Decimal) error {
 	if len(page.Entries) != 2 || page.Entries[1].Value != want {
 		return fmt.Errorf("%s has %+v in tenant %s, want only a hash and a total of %v", n.name, page.Entries, eventTenant, want)
 	}
-	fields := store.ListRequest{Target: store.ListItems, Tenant: eventTenant, Name: page.Entries[0].Name, Kind: store.KindHash, Limit: 10}
+	fields := store.ListRequest{Target: store.ListItems, Tenant: eventTenant, Name: page.Entries[0].Name, Type: store.TypeHash, Limit: 10}
 	if page, err = reader.List(context.Background(), fields); err != nil {
 		return err
 	}
@@ -127,7 +127,7 @@ func (n *node) checkSubjects(sums *subjectSums) error {
 	}
 	reader, _ := n.proc.store.Stale()
 	page, err := reader.List(context.Background(), store.ListRequest{
-		Target: store.ListItems, Tenant: eventTenant, Name: eventSubjects, Kind: store.KindSums, Limit: 100,
+		Target: store.ListItems, Tenant: eventTenant, Name: eventSubjects, Type: store.TypeSums, Limit: 100,
 	})
 	if err != nil {
 		return err

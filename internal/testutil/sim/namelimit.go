@@ -26,15 +26,15 @@ func (s *Sim) exerciseNameLimit(client int, next func()) {
 	appendOp := func(kind store.Kind, name int, value int64) {
 		r.ops = append(r.ops, store.Op{Kind: kind, Tenant: limitedTenant, Name: fmt.Sprint("n", name), Value: quipu.Int(value)})
 	}
-	first := store.KindGet
+	first := store.OpGet
 	if s.chance(30) {
-		first = store.KindDelete
+		first = store.OpDelete
 	}
 	appendOp(first, s.rng.IntN(candidates), 0)
 	written := s.rng.IntN(candidates)
-	appendOp(store.KindSet, written, 1)
+	appendOp(store.OpSet, written, 1)
 	for name := range candidates {
-		appendOp(store.KindGet, name, 0)
+		appendOp(store.OpGet, name, 0)
 	}
 	s.startRequest(r, func(results []store.Result) {
 		defer next()

@@ -158,7 +158,7 @@ type quotaReplica struct {
 }
 
 func (r *quotaReplica) read(name string) store.Result {
-	ops, results := []store.Op{{Kind: store.KindGetPacked, Tenant: quotaTenant, Name: name}}, make([]store.Result, 1)
+	ops, results := []store.Op{{Kind: store.OpGetPacked, Tenant: quotaTenant, Name: name}}, make([]store.Result, 1)
 	if err := r.reader.Read(context.Background(), ops, results); err != nil {
 		r.err = err
 	}

@@ -26,7 +26,7 @@ func testCalls(h *harness) {
 	h.expectCall("after a call and an add", got[3], ok, "22")
 
 	aborted := Procedure{Abort: true, Steps: []Step{{Ops: []store.Op{addItem("s", "i"), add("a", 100)}}}}
-	got = h.doAndCompare(aborted.Op(tenant, noID), increment, op(store.KindCount, "s"))
+	got = h.doAndCompare(aborted.Op(tenant, noID), increment, op(store.OpCount, "s"))
 	h.expectCall("aborted", got[0], quipu.CodeAborted, "122")
 	h.expectCall("after an aborted call", got[1], ok, "32")
 

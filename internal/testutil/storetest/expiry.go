@@ -24,7 +24,7 @@ func testExpiry(h *harness) {
 		h.Errorf("1ms before expiry: got %+v, want the counter to exist", got)
 	}
 	h.advanceAndSweep(time.Millisecond)
-	if got := h.doAndCompare(get("soon"), op(store.KindCount, "set"), get("later")); got[0].Existed || got[1].Existed || !got[2].Existed {
+	if got := h.doAndCompare(get("soon"), op(store.OpCount, "set"), get("later")); got[0].Existed || got[1].Existed || !got[2].Existed {
 		h.Errorf("at expiry: got %+v, want only the third name to exist", got)
 	}
 	h.checkState(quipu.DefaultTenant)

@@ -104,16 +104,16 @@ func testFaults(t *testing.T, open Open) {
 		t.Run(f.name, func(t *testing.T) {
 			h := newHarness(t, open, false /* lossy */)
 			for _, k := range kinds() {
-				if k.IsRead() || k == store.KindSweep {
+				if k.IsRead() || k == store.OpSweep {
 					continue
 				}
 				name := k.String()
 				h.doAndCompare(set("plain", 0), inTenant("other", set("survivor", 1)))
-				if k == store.KindRemoveItem {
+				if k == store.OpRemoveItem {
 					h.doAndCompare(addItem(name, "i"), addItem(name, "j"))
 				} else if k.Accepts(store.ArgField) {
 					h.doAndCompare(setField(name, "i", 5))
-				} else if k != store.KindAddItem && !k.Accepts(store.ArgFieldList) {
+				} else if k != store.OpAddItem && !k.Accepts(store.ArgFieldList) {
 					h.doAndCompare(set(name, 5))
 				}
 				opWithID := sampleOp(k, name, withID(h.ids.Next()))

@@ -32,14 +32,14 @@ func listOp(kind store.Kind, name string, entries []entry, opts ...option) store
 }
 
 func addCells(name string, entries ...entry) store.Op {
-	return listOp(store.KindAddCells, name, entries)
+	return listOp(store.OpAddCells, name, entries)
 }
 
 // testFieldLists checks the lists that work on a hash against hand-written results.
 func testFieldLists(h *harness) {
 	const ok, exists = quipu.CodeOK, quipu.CodePrecondition
-	insert := func(name string, e ...entry) store.Op { return listOp(store.KindInsertFields, name, e) }
-	absent := func(name string, e ...entry) store.Op { return listOp(store.KindRequireAbsent, name, e) }
+	insert := func(name string, e ...entry) store.Op { return listOp(store.OpInsertFields, name, e) }
+	absent := func(name string, e ...entry) store.Op { return listOp(store.OpRequireAbsent, name, e) }
 	a, b, c := entry{"a", 0, 5}, entry{"b", 0, -7}, entry{"c", 0, 0}
 	longest := entry{strings.Repeat("\xff", store.MaxListFieldBytes), 0, 1}
 	h.checkSteps("lists", []step{
@@ -89,7 +89,7 @@ func testSums(h *harness) {
 		{addCells("n", entry{"a", 1, 5}), ok, 1, 0, changed},
 		{addField("n", "b", 1), wrongKind, 0, 0, none},
 		{setField("n", "b", 1), wrongKind, 0, 0, none},
-		{sampleOp(store.KindInsertFields, "n"), wrongKind, 1, 1, none},
+		{sampleOp(store.OpInsertFields, "n"), wrongKind, 1, 1, none},
 		{set("n", 7, replace()), wrongKind, 1, 1, none},
 		{rename("n", "c"), wrongKind, 1, 1, none},
 		{set("c", 7), ok, 7, 0, changed},
@@ -102,7 +102,7 @@ func testSums(h *harness) {
 
 	// Cells survive a restart and a rollback, are listed by index, and expire with their name.
 	const last = math.MaxUint16
-	h.doOne(listOp(store.KindAddCells, "n", []entry{{"a", last, 1}, {"a", 0, 2}}, withTTL(1000)))
+	h.doOne(listOp(store.OpAddCells, "n", []entry{{"a", last, 1}, {"a", 0, 2}}, withTTL(1000)))
 	h.subject.Restart()
 	more := addCells("n", entry{"a", 7, 10}, entry{"a", last, 20}, entry{"a", 7, 30})
 	h.submitAndCompare(addGroup(newBatch(), store.Group{AllOrNothing: true}, more, add("n", 1)))
@@ -123,7 +123,7 @@ func (h *harness) expectCells(name string, sum int64, cells ...entry) {
 	}
 	want := []store.ListEntry{{Name: cells[0].field, Value: quipu.Int(sum), Cells: string(encoded)}}
 	got := h.checkList(store.ListRequest{
-		Target: store.ListItems, Tenant: quipu.DefaultTenant, Name: name, Kind: store.KindSums, Limit: 1,
+		Target: store.ListItems, Tenant: quipu.DefaultTenant, Name: name, Type: store.TypeSums, Limit: 1,
 	})
 	if !slices.Equal(got, want) {
 		h.Errorf("got the fields %#v, want %#v", got, want)

@@ -23,7 +23,7 @@ func decimalOp(kind store.Kind, name, value string, opts ...option) store.Op {
 }
 
 func addDecimal(name, delta string, opts ...option) store.Op {
-	return decimalOp(store.KindAdd, name, delta, opts...)
+	return decimalOp(store.OpAdd, name, delta, opts...)
 }
 
 func between(lower, upper string) option {
@@ -61,7 +61,7 @@ func testFractions(h *harness) {
 		{add("x", 1, upper(1), saturate()), quipu.CodeOK, "0.8", "1", "0.2"},
 		{add("x", -5, between("-0.5", "9"), saturate()), quipu.CodeOK, "1", "-0.5", "-1.5"},
 		{reset("x"), quipu.CodeOK, "-0.5", "0", ""},
-		{decimalOp(store.KindSet, "x", largest), quipu.CodeOK, "0", largest, ""},
+		{decimalOp(store.OpSet, "x", largest), quipu.CodeOK, "0", largest, ""},
 		{addDecimal("x", "1e-18"), quipu.CodeOverflow, largest, largest, "0"},
 		{add("x", 1, saturate()), quipu.CodeOK, largest, largest, "0"},
 		{set("x", math.MinInt64), quipu.CodeOK, largest, smallest, ""},
@@ -71,7 +71,7 @@ func testFractions(h *harness) {
 		{add("x", 1), quipu.CodeOK, "0", "1", "1"},
 	} {
 		r := h.doOne(c.op)
-		wrongDelta := c.op.Kind == store.KindAdd && r.Delta().String() != c.delta
+		wrongDelta := c.op.Kind == store.OpAdd && r.Delta().String() != c.delta
 		if r.Code != c.code || r.Old.String() != c.old || r.Value.String() != c.value || wrongDelta {
 			h.Errorf("step %d: got %v, %v to %v, delta %v; want %v, %s to %s, delta %s",
 				i, r.Code, r.Old, r.Value, r.Delta(), c.code, c.old, c.value, c.delta)

@@ -25,9 +25,9 @@ type Generator struct {
 	RetentionMs int64
 	// MaxNames enables name limits in half of the batches.
 	MaxNames bool
-	// Calls enables KindCall operations for Evaluator.
+	// Calls enables OpCall operations for Evaluator.
 	Calls bool
-	// Quotas enables KindQuota operations, and other operations on their packed values.
+	// Quotas enables OpQuota operations, and other operations on their packed values.
 	Quotas bool
 
 	ids   []store.RequestID // recently used
@@ -81,37 +81,37 @@ func (g *Generator) Op() store.Op {
 	case n >= 100:
 		g.makeFieldOp(&op)
 	case n < 45:
-		op.Kind, op.Value = store.KindAdd, quipu.Int(pick(rng, deltas))
+		op.Kind, op.Value = store.OpAdd, quipu.Int(pick(rng, deltas))
 	case n < 50:
-		op.Kind = pick(rng, []store.Kind{store.KindGet, store.KindStat, store.KindCount})
+		op.Kind = pick(rng, []store.Kind{store.OpGet, store.OpStat, store.OpCount})
 	case n < 53:
-		op.Kind, op.Member = store.KindHasItem, pick(rng, Items)
+		op.Kind, op.Member = store.OpHasItem, pick(rng, Items)
 	case n < 60:
-		op.Kind, op.Value = store.KindSet, quipu.Int(pick(rng, deltas))
+		op.Kind, op.Value = store.OpSet, quipu.Int(pick(rng, deltas))
 	case n < 63:
-		op.Kind = store.KindReset
+		op.Kind = store.OpReset
 	case n < 67:
-		op.Kind = store.KindDelete
+		op.Kind = store.OpDelete
 	case n < 80:
-		op.Kind, op.Member = store.KindAddItem, pick(rng, Items)
+		op.Kind, op.Member = store.OpAddItem, pick(rng, Items)
 	case n < 87:
-		op.Kind, op.Member = store.KindRemoveItem, pick(rng, Items)
+		op.Kind, op.Member = store.OpRemoveItem, pick(rng, Items)
 	case n < 93:
-		op.Kind = store.KindExpire
+		op.Kind = store.OpExpire
 	case n < 98:
-		op.Kind = store.KindSweep
+		op.Kind = store.OpSweep
 	case n < 99 && rng.IntN(3) == 0:
-		op.Kind, op.Name = store.KindDropTenant, ""
+		op.Kind, op.Name = store.OpDropTenant, ""
 	case rng.IntN(6) == 0:
-		op.Kind, op.Name, op.Tenant = store.KindDropAll, "", ""
+		op.Kind, op.Name, op.Tenant = store.OpDropAll, "", ""
 	default:
-		op.Kind, op.Value = store.KindAdd, quipu.Int(1)
+		op.Kind, op.Value = store.OpAdd, quipu.Int(1)
 	}
-	op.IntegerOnly = (op.Kind == store.KindAdd || op.Kind == store.KindAddField) && rng.IntN(3) == 0
+	op.IntegerOnly = (op.Kind == store.OpAdd || op.Kind == store.OpAddField) && rng.IntN(3) == 0
 	if op.Kind.Accepts(store.ArgDelta|store.ArgValue) && rng.IntN(2) == 0 {
 		op.Value = quipu.NewDecimal(op.Value.Floor(), g.fraction())
 	}
-	if op.Kind == store.KindSweep || op.Kind == store.KindAdd && rng.IntN(2) == 0 {
+	if op.Kind == store.OpSweep || op.Kind == store.OpAdd && rng.IntN(2) == 0 {
 		return op
 	}
 	g.addOptions(&op)
@@ -123,9 +123,9 @@ var hashNames = []string{"h1", "h2", "s1"}
 
 func (g *Generator) makeFieldOp(op *store.Op) {
 	rng := g.Rand
-	op.Kind = pick(rng, []store.Kind{store.KindGetField, store.KindAddField, store.KindAddField, store.KindSetField, store.KindRemoveField})
+	op.Kind = pick(rng, []store.Kind{store.OpGetField, store.OpAddField, store.OpAddField, store.OpSetField, store.OpRemoveField})
 	op.Member = pick(rng, Items)
-	if op.Kind == store.KindAddField || op.Kind == store.KindSetField {
+	if op.Kind == store.OpAddField || op.Kind == store.OpSetField {
 		op.Value = quipu.Int(pick(rng, deltas))
 	}
 	if rng.IntN(4) > 0 {
@@ -167,7 +167,7 @@ func (g *Generator) hashListOp(tenant, name string) store.Op {
 	if g.Rand.IntN(4) > 0 {
 		name = pick(g.Rand, hashNames)
 	}
-	kinds := []store.Kind{store.KindInsertFields, store.KindInsertFields, store.KindRequireAbsent}
+	kinds := []store.Kind{store.OpInsertFields, store.OpInsertFields, store.OpRequireAbsent}
 	return g.fieldList().Op(pick(g.Rand, kinds), tenant, name)
 }
 
@@ -182,11 +182,11 @@ func (g *Generator) addCellsOp(tenant, name string) store.Op {
 			list.Add(field, store.Cell{Index: uint16(index), Value: quipu.Int(1)})
 		}
 	}
-	return list.Op(store.KindAddCells, tenant, name)
+	return list.Op(store.OpAddCells, tenant, name)
 }
 
 func (g *Generator) makeRename(op *store.Op) {
-	op.Kind, op.Options = store.KindRename, &store.Options{NewName: pick(g.Rand, Names)}
+	op.Kind, op.Options = store.OpRename, &store.Options{NewName: pick(g.Rand, Names)}
 	if naming.IsHidden(op.Name) || g.Rand.IntN(3) == 0 {
 		op.Name = pick(g.Rand, hashNames)
 	}
@@ -198,8 +198,8 @@ func (g *Generator) makeRename(op *store.Op) {
 	}
 }
 
-func (g *Generator) nameKind() store.NameKind {
-	return store.NameKind(g.Rand.IntN(int(store.KindHash) + 1))
+func (g *Generator) nameKind() store.NameType {
+	return store.NameType(g.Rand.IntN(int(store.TypeHash) + 1))
 }
 
 // fraction returns a fraction, which is usually 0.
@@ -218,7 +218,7 @@ func (g *Generator) addOptions(op *store.Op) {
 		o.ID = g.id()
 		o.StoreRejection = rng.IntN(3) == 0
 	}
-	if op.Kind == store.KindAdd && rng.IntN(3) == 0 {
+	if op.Kind == store.OpAdd && rng.IntN(3) == 0 {
 		if rng.IntN(2) == 0 {
 			o.Lower = new(quipu.NewDecimal(rng.Int64N(10)-10, g.fraction()))
 		}
@@ -229,7 +229,7 @@ func (g *Generator) addOptions(op *store.Op) {
 		o.Saturate, o.Clamp = mode == 0, mode == 2
 	}
 	canExpire := op.Kind.Accepts(store.ArgExpiry) && (op.Name != sumsName || rng.IntN(8) == 0)
-	if op.Kind == store.KindExpire || canExpire && rng.IntN(3) == 0 {
+	if op.Kind == store.OpExpire || canExpire && rng.IntN(3) == 0 {
 		o.Expiry = store.Expiry{
 			Mode: store.ExpirySet, Cond: store.ExpiryCond(rng.IntN(5)),
 			Ms: int64(rng.IntN(8000) - 500), RequireExistingExpiry: rng.IntN(8) == 0,
@@ -256,11 +256,11 @@ func (g *Generator) addOptions(op *store.Op) {
 	}
 	if rng.IntN(6) == 0 {
 		switch op.Kind {
-		case store.KindStat, store.KindSet, store.KindDelete, store.KindExpire:
-			o.RequireKind = g.nameKind()
+		case store.OpStat, store.OpSet, store.OpDelete, store.OpExpire:
+			o.RequireType = g.nameKind()
 		}
 	}
-	o.Replace = op.Kind == store.KindSet && rng.IntN(3) == 0
+	o.Replace = op.Kind == store.OpSet && rng.IntN(3) == 0
 	if *o != (store.Options{}) {
 		op.Options = o
 	}
@@ -316,8 +316,8 @@ func (g *Generator) Batch(batches ...*store.Batch) {
 		var ops []store.Op
 		for range group.Count {
 			op := g.Op()
-			if op.Kind == store.KindSweep || op.Kind == store.KindCall && group.AllOrNothing {
-				op = store.Op{Kind: store.KindGet, Tenant: pick(rng, Tenants), Name: pick(rng, Names)} // never sent in such a group
+			if op.Kind == store.OpSweep || op.Kind == store.OpCall && group.AllOrNothing {
+				op = store.Op{Kind: store.OpGet, Tenant: pick(rng, Tenants), Name: pick(rng, Names)} // never sent in such a group
 			}
 			// An atomic group is valid only if all of its writes have an ID or none does. Make most
 			// writes follow this rule.
@@ -354,7 +354,7 @@ func (g *Generator) Batch(batches ...*store.Batch) {
 
 // duplicate returns an operation with op's name and request ID. It is usually identical to op.
 func (g *Generator) duplicate(op store.Op) store.Op {
-	if op.Kind == store.KindAdd && g.Rand.IntN(3) == 0 {
+	if op.Kind == store.OpAdd && g.Rand.IntN(3) == 0 {
 		op.Value = quipu.Int(pick(g.Rand, deltas))
 	}
 	return op

@@ -31,7 +31,7 @@ func testAtomicGroups(h *harness) {
 	}
 	checkUnchanged := func(label string) {
 		h.Helper()
-		r := h.checkRead(get("a"), get("b"), op(store.KindCount, "s"))
+		r := h.checkRead(get("a"), get("b"), op(store.OpCount, "s"))
 		if r[0].Value.Floor() != 1 || r[1].Value.Floor() != 1 || r[2].Value.Floor() != 1 {
 			h.Errorf("%s: got a=%d, b=%d, s=%d; want 1 each", label, r[0].Value.Floor(), r[1].Value.Floor(), r[2].Value.Floor())
 		}
@@ -50,7 +50,7 @@ func testAtomicGroups(h *harness) {
 	h.checkCodes("expiry rollback", atomic(expireOp("a", withTTL(1)), expireOp("b", withTTL(-1)), add("a", 1, ifAbsent())),
 		aborted, aborted, quipu.CodePrecondition)
 	checkUnchanged("expiry rollback")
-	h.checkCodes("drop rollback", atomic(op(store.KindDropTenant, ""), set("a", 5), add("b", 1, ifExists())),
+	h.checkCodes("drop rollback", atomic(op(store.OpDropTenant, ""), set("a", 5), add("b", 1, ifExists())),
 		aborted, aborted, quipu.CodePrecondition)
 	checkUnchanged("drop rollback")
 	h.checkCodes("earlier writes are visible", atomic(deleteOp("a"), add("a", 1, ifAbsent()), get("a")), ok, ok, ok)

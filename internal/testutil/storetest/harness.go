@@ -54,7 +54,7 @@ func newHarness(t *testing.T, open Open, lossy bool) *harness {
 }
 
 // probe reads a name that never exists. See harness.
-var probe = store.Op{Kind: store.KindGet, Tenant: "probe", Name: "absent"}
+var probe = store.Op{Kind: store.OpGet, Tenant: "probe", Name: "absent"}
 
 // newBatch returns a batch that holds the probe followed by ops, with plain adds coalesced. Use
 // opResults to get the results without the probe's result.
@@ -204,9 +204,9 @@ func (h *harness) checkState(tenants ...string) {
 		}
 		hidden := h.checkList(store.ListRequest{Target: store.ListHiddenNames, Tenant: tenant, Limit: 3})
 		for _, e := range append(hidden, h.checkList(store.ListRequest{Tenant: tenant, Limit: 7})...) {
-			h.checkRead(inTenant(tenant, op(store.KindStat, e.Name)), inTenant(tenant, op(store.KindGetPacked, e.Name)))
-			if e.Kind.HasMembers() {
-				h.checkList(store.ListRequest{Target: store.ListItems, Tenant: tenant, Name: e.Name, Kind: e.Kind, Limit: 2})
+			h.checkRead(inTenant(tenant, op(store.OpStat, e.Name)), inTenant(tenant, op(store.OpGetPacked, e.Name)))
+			if e.Type.HasMembers() {
+				h.checkList(store.ListRequest{Target: store.ListItems, Tenant: tenant, Name: e.Name, Type: e.Type, Limit: 2})
 			}
 		}
 		name, ok, err := h.store.Random(ctx, tenant)

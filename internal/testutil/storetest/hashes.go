@@ -10,23 +10,23 @@ import (
 )
 
 func addField(name, field string, delta int64, opts ...option) store.Op {
-	o := item(store.KindAddField, name, field, opts...)
+	o := item(store.OpAddField, name, field, opts...)
 	o.Value = quipu.Int(delta)
 	return o
 }
 
 func setField(name, field string, value int64, opts ...option) store.Op {
-	o := item(store.KindSetField, name, field, opts...)
+	o := item(store.OpSetField, name, field, opts...)
 	o.Value = quipu.Int(value)
 	return o
 }
 
-func getField(name, field string) store.Op    { return item(store.KindGetField, name, field) }
-func removeField(name, field string) store.Op { return item(store.KindRemoveField, name, field) }
-func countFields(name string) store.Op        { return op(store.KindStat, name, requireKind(store.KindHash)) }
+func getField(name, field string) store.Op    { return item(store.OpGetField, name, field) }
+func removeField(name, field string) store.Op { return item(store.OpRemoveField, name, field) }
+func countFields(name string) store.Op        { return op(store.OpStat, name, requireKind(store.TypeHash)) }
 
 func rename(from, to string, opts ...option) store.Op {
-	return op(store.KindRename, from, append(opts, func(o *store.Options) { o.NewName = to })...)
+	return op(store.OpRename, from, append(opts, func(o *store.Options) { o.NewName = to })...)
 }
 
 func ifItemAbsent() option { return func(o *store.Options) { o.If.Kind = store.IfItemAbsent } }
@@ -43,8 +43,8 @@ func testHashes(h *harness) {
 		{addField("n", "a", 5), ok, 5, 0, changed | found},
 		{setField("n", "b", -7, ifItemAbsent()), ok, -7, 0, changed},
 		{setField("n", "b", 1, ifItemAbsent()), quipu.CodePrecondition, -7, -7, none},
-		{item(store.KindGetField, "n", "b", ifItemAbsent()), quipu.CodePrecondition, -7, -7, none},
-		{item(store.KindGetField, "n", "c", ifItemAbsent()), ok, 0, 0, none},
+		{item(store.OpGetField, "n", "b", ifItemAbsent()), quipu.CodePrecondition, -7, -7, none},
+		{item(store.OpGetField, "n", "c", ifItemAbsent()), ok, 0, 0, none},
 		{addField("n", "b", math.MinInt64), quipu.CodeOverflow, -7, -7, none},
 		{countFields("n"), ok, 2, 2, none},
 		{half, ok, 5, 5, changed | found},
@@ -60,7 +60,7 @@ func testHashes(h *harness) {
 		{setField("n", "a", 9), ok, 9, 0, changed},
 		{add("n", 1), quipu.CodeWrongKind, 1, 1, none},
 		{addItem("n", "a", ifItemAbsent()), quipu.CodeWrongKind, 1, 1, none},
-		{op(store.KindCount, "n"), quipu.CodeWrongKind, 1, 1, none},
+		{op(store.OpCount, "n"), quipu.CodeWrongKind, 1, 1, none},
 		{set("n", 7, replace()), ok, 7, 0, changed},
 		{getField("n", "a"), quipu.CodeWrongKind, 0, 0, none},
 		{countFields("n"), quipu.CodeWrongKind, 7, 7, none},
@@ -76,7 +76,7 @@ func testHashes(h *harness) {
 		h.Errorf("got revision %d after a write, want more than %d", got.Revision, before)
 	}
 	h.subject.Restart()
-	got := h.checkList(store.ListRequest{Target: store.ListItems, Tenant: quipu.DefaultTenant, Name: "n", Kind: store.KindHash, Limit: 1})
+	got := h.checkList(store.ListRequest{Target: store.ListItems, Tenant: quipu.DefaultTenant, Name: "n", Type: store.TypeHash, Limit: 1})
 	if want := []store.ListEntry{{Name: "a", Value: decimal("0.5")}, {Name: "b", Value: quipu.Int(2)}}; !slices.Equal(got, want) {
 		h.Errorf("got fields %+v, want %+v", got, want)
 	}
@@ -104,15 +104,15 @@ func testRename(h *harness) {
 		{getField("b", "f"), ok, 3, 3, found},
 		{addItem("s", "i"), ok, 1, 0, changed},
 		{rename("s", "b"), ok, 0, 1, changed},
-		{item(store.KindHasItem, "b", "f"), ok, 1, 1, none},
-		{item(store.KindHasItem, "b", "i"), ok, 1, 1, found},
+		{item(store.OpHasItem, "b", "f"), ok, 1, 1, none},
+		{item(store.OpHasItem, "b", "i"), ok, 1, 1, found},
 	})
 
 	// A rollback restores both names.
 	h.doAndCompare(setField("from", "f", 1), expireOp("from", withTTL(2000)), addItem("to", "i"), expireOp("to", withTTL(1000)))
 	h.submitAndCompare(addGroup(newBatch(), store.Group{AllOrNothing: true}, rename("from", "to"), addField("to", "f", 1), add("to", 1)))
 	h.subject.Restart()
-	old := h.checkRead(getField("from", "f"), item(store.KindHasItem, "to", "i"))
+	old := h.checkRead(getField("from", "f"), item(store.OpHasItem, "to", "i"))
 	if old[0].Value.Floor() != 1 || !old[1].MemberExisted {
 		h.Errorf("after a rollback: got %+v, want the field and the item", old)
 	}

@@ -48,7 +48,7 @@ func testHiddenNames(h *harness) {
 	h.advanceAndSweep(20 * time.Millisecond)
 	expect("after a sweep", 1, 2)
 
-	for _, drop := range []store.Op{op(store.KindDropTenant, ""), sampleOp(store.KindDropAll, "")} {
+	for _, drop := range []store.Op{op(store.OpDropTenant, ""), sampleOp(store.OpDropAll, "")} {
 		atomic := store.Group{AllOrNothing: true}
 		h.submitAndCompare(addGroup(newBatch(), atomic, deleteOp(items), drop, add(counter+"3", 1), add("b", 1, ifExists())))
 		expect("after a rollback", 1, 2)

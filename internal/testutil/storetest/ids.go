@@ -64,9 +64,9 @@ func testRequestIDs(h *harness) {
 		h.doAndCompare(deleteOp(name))
 		expect("retry after delete", add(name, 2, withID(id)), ok, 2, isReplay)
 		expect("retry did not recreate the counter", get(name), ok, 0, notReplay)
-		h.doAndCompare(op(store.KindDropTenant, ""))
+		h.doAndCompare(op(store.OpDropTenant, ""))
 		expect("retry after dropTenant", add(name, 2, withID(id)), ok, 2, isReplay)
-		h.doAndCompare(sampleOp(store.KindDropAll, ""))
+		h.doAndCompare(sampleOp(store.OpDropAll, ""))
 		expect("retry after dropAll", add(name, 2, withID(id)), ok, 2, isReplay)
 		// An applied operation consumes its ID even if it changes nothing.
 		if id.IsUUIDv7 {

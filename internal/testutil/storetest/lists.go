@@ -28,9 +28,9 @@ func testLists(h *harness) {
 	}
 	for _, limit := range []int{1, 2, 7, total - 1, total, total + 1} {
 		for _, prefix := range []string{"", "c", "c0", "c1", "x", "é", "\U0010ffff", "none"} {
-			// KindNone lists names of all kinds.
-			for _, kind := range []store.NameKind{store.KindNone, store.KindCounter, store.KindItems} {
-				h.checkList(store.ListRequest{Tenant: quipu.DefaultTenant, Prefix: prefix, Kind: kind, Limit: limit})
+			// TypeNone lists names of all kinds.
+			for _, kind := range []store.NameType{store.TypeNone, store.TypeCounter, store.TypeSet} {
+				h.checkList(store.ListRequest{Tenant: quipu.DefaultTenant, Prefix: prefix, Type: kind, Limit: limit})
 			}
 			h.checkList(store.ListRequest{Target: store.ListTenants, Prefix: prefix, Limit: limit})
 		}
@@ -53,12 +53,12 @@ func testLists(h *harness) {
 		h.doAndCompare(deleteOp(fmt.Sprintf("c%02d", i)))
 	}
 	h.checkState(quipu.DefaultTenant)
-	if d := h.doOne(op(store.KindDropTenant, "")); d.Old.Floor() != int64(len(names)) {
+	if d := h.doOne(op(store.OpDropTenant, "")); d.Old.Floor() != int64(len(names)) {
 		h.Errorf("dropTenant deleted %d names, want %d", d.Old.Floor(), len(names))
 	}
 	h.checkState(quipu.DefaultTenant, "other")
 	h.doAndCompare(inTenant("_node", set("survivor", 1)))
-	if d := h.doOne(sampleOp(store.KindDropAll, "")); d.Old.Floor() != int64(len(names)) {
+	if d := h.doOne(sampleOp(store.OpDropAll, "")); d.Old.Floor() != int64(len(names)) {
 		h.Errorf("dropAll deleted %d names, want %d", d.Old.Floor(), len(names))
 	}
 	h.checkState(quipu.DefaultTenant, "other", "_node")

@@ -55,6 +55,6 @@ func testNameLimit(h *harness) {
 	expect("after a rollback", 3, ops{add("g", 1, withTTL(20)), add("h", 1)}, ok, full)
 	h.advanceAndSweep(20 * time.Millisecond)
 	expect("after a sweep", 3, ops{add("h", 1)}, ok)
-	expect("after a drop", 1, ops{op(store.KindDropTenant, ""), add("x", 1), add("y", 1)}, ok, ok, full)
+	expect("after a drop", 1, ops{op(store.OpDropTenant, ""), add("x", 1), add("y", 1)}, ok, ok, full)
 	h.checkState(quipu.DefaultTenant, "other")
 }

@@ -23,13 +23,13 @@ func op(kind store.Kind, name string, opts ...option) store.Op {
 }
 
 func add(name string, delta int64, opts ...option) store.Op {
-	o := op(store.KindAdd, name, opts...)
+	o := op(store.OpAdd, name, opts...)
 	o.Value = quipu.Int(delta)
 	return o
 }
 
 func set(name string, value int64, opts ...option) store.Op {
-	o := op(store.KindSet, name, opts...)
+	o := op(store.OpSet, name, opts...)
 	o.Value = quipu.Int(value)
 	return o
 }
@@ -41,17 +41,17 @@ func item(kind store.Kind, name, id string, opts ...option) store.Op {
 }
 
 func addItem(name, id string, opts ...option) store.Op {
-	return item(store.KindAddItem, name, id, opts...)
+	return item(store.OpAddItem, name, id, opts...)
 }
 
 func removeItem(name, id string, opts ...option) store.Op {
-	return item(store.KindRemoveItem, name, id, opts...)
+	return item(store.OpRemoveItem, name, id, opts...)
 }
 
-func get(name string) store.Op                      { return op(store.KindGet, name) }
-func reset(name string, opts ...option) store.Op    { return op(store.KindReset, name, opts...) }
-func deleteOp(name string, opts ...option) store.Op { return op(store.KindDelete, name, opts...) }
-func expireOp(name string, opts ...option) store.Op { return op(store.KindExpire, name, opts...) }
+func get(name string) store.Op                      { return op(store.OpGet, name) }
+func reset(name string, opts ...option) store.Op    { return op(store.OpReset, name, opts...) }
+func deleteOp(name string, opts ...option) store.Op { return op(store.OpDelete, name, opts...) }
+func expireOp(name string, opts ...option) store.Op { return op(store.OpExpire, name, opts...) }
 
 func inTenant(tenant string, o store.Op) store.Op {
 	o.Tenant = tenant
@@ -79,7 +79,7 @@ func ifAbsentSince(r uint64) option {
 	return func(o *store.Options) { o.If = store.Precondition{Kind: store.IfAbsent, Revision: r} }
 }
 
-func requireKind(k store.NameKind) option { return func(o *store.Options) { o.RequireKind = k } }
+func requireKind(k store.NameType) option { return func(o *store.Options) { o.RequireType = k } }
 
 func withExpiry(x store.Expiry) option { return func(o *store.Options) { o.Expiry = x } }
 
@@ -92,29 +92,29 @@ func removeExpiry() option { return withExpiry(store.Expiry{Mode: store.ExpiryRe
 func sampleOp(k store.Kind, name string, opts ...option) store.Op {
 	o := op(k, name, opts...)
 	switch k {
-	case store.KindHasItem, store.KindAddItem, store.KindRemoveItem, store.KindGetField, store.KindRemoveField:
+	case store.OpHasItem, store.OpAddItem, store.OpRemoveItem, store.OpGetField, store.OpRemoveField:
 		o.Member = "i"
-	case store.KindAddField, store.KindSetField:
+	case store.OpAddField, store.OpSetField:
 		o.Member, o.Value = "i", quipu.Int(3)
-	case store.KindInsertFields, store.KindRequireAbsent, store.KindAddCells:
+	case store.OpInsertFields, store.OpRequireAbsent, store.OpAddCells:
 		return listOp(k, name, []entry{{"j", 1, 3}, {"i", 2, 4}}, opts...)
-	case store.KindQuota:
+	case store.OpQuota:
 		return quotaOp(QuotaRequest(quotarules.Consume, 3, forever, name), opts...)
-	case store.KindRename:
+	case store.OpRename:
 		o.Options = cmp.Or(o.Options, new(store.Options))
 		o.Options.NewName = "renamed"
-	case store.KindAdd, store.KindSet:
+	case store.OpAdd, store.OpSet:
 		o.Value = quipu.Int(3)
-	case store.KindExpire:
+	case store.OpExpire:
 		if o.Options == nil {
 			o.Options = new(store.Options)
 		}
 		if o.Options.Expiry.Mode == store.ExpiryKeep {
 			o.Options.Expiry = store.Expiry{Mode: store.ExpirySet, Ms: 60_000_000}
 		}
-	case store.KindDropTenant:
+	case store.OpDropTenant:
 		o.Name = ""
-	case store.KindDropAll:
+	case store.OpDropAll:
 		o.Tenant, o.Name = "", ""
 	}
 	return o

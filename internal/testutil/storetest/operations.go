@@ -53,13 +53,13 @@ func testBasicOperations(h *harness) {
 			{addItem("n", "a"), ok, 1, 0, changed},
 			{addItem("n", "a"), ok, 1, 1, found},
 			{addItem("n", "b"), ok, 2, 1, changed},
-			{item(store.KindHasItem, "n", "b"), ok, 2, 2, found},
-			{item(store.KindHasItem, "n", "c"), ok, 2, 2, none},
+			{item(store.OpHasItem, "n", "b"), ok, 2, 2, found},
+			{item(store.OpHasItem, "n", "c"), ok, 2, 2, none},
 			{removeItem("n", "c"), ok, 2, 2, none},
 			{removeItem("n", "a"), ok, 1, 2, changed | found},
-			{op(store.KindCount, "n"), ok, 1, 1, none},
+			{op(store.OpCount, "n"), ok, 1, 1, none},
 			{removeItem("n", "b"), ok, 0, 1, changed | found},
-			{op(store.KindCount, "n"), ok, 0, 0, none},
+			{op(store.OpCount, "n"), ok, 0, 0, none},
 			{add("n", 1), ok, 1, 0, changed}, // an empty set no longer exists, so the name can become a counter
 		}},
 		{"wrong kind", []step{
@@ -68,12 +68,12 @@ func testBasicOperations(h *harness) {
 			{get("n"), quipu.CodeWrongKind, 1, 1, none},
 			{set("n", 1), quipu.CodeWrongKind, 1, 1, none},
 			{reset("n"), quipu.CodeWrongKind, 1, 1, none},
-			{deleteOp("n", requireKind(store.KindCounter)), quipu.CodeWrongKind, 1, 1, none},
+			{deleteOp("n", requireKind(store.TypeCounter)), quipu.CodeWrongKind, 1, 1, none},
 			{set("n", 7, replace()), ok, 7, 0, changed},
 			{addItem("n", "a"), quipu.CodeWrongKind, 7, 7, none},
 			{removeItem("n", "a"), quipu.CodeWrongKind, 7, 7, none},
-			{op(store.KindCount, "n"), quipu.CodeWrongKind, 7, 7, none},
-			{item(store.KindHasItem, "n", "a"), quipu.CodeWrongKind, 7, 7, none},
+			{op(store.OpCount, "n"), quipu.CodeWrongKind, 7, 7, none},
+			{item(store.OpHasItem, "n", "a"), quipu.CodeWrongKind, 7, 7, none},
 			{get("n"), ok, 7, 7, none},
 		}},
 		{"overflow", []step{
@@ -163,7 +163,7 @@ func testRevisions(h *harness) {
 
 // kinds returns the kinds that a batch can have, except calls, which have their own cases.
 func kinds() []store.Kind {
-	all := []store.Kind{store.KindSweep, store.KindInsertFields, store.KindRequireAbsent, store.KindAddCells, store.KindQuota}
+	all := []store.Kind{store.OpSweep, store.OpInsertFields, store.OpRequireAbsent, store.OpAddCells, store.OpQuota}
 	for k := store.Kind(1); k.Valid(); k++ {
 		all = append(all, k)
 	}
@@ -175,7 +175,7 @@ func testEveryKind(h *harness) {
 	for _, k := range kinds() {
 		h.checkKind(k)
 		// Discard all names and IDs to keep the model small.
-		h.doAndCompare(sampleOp(store.KindDropAll, ""))
+		h.doAndCompare(sampleOp(store.OpDropAll, ""))
 		h.advanceAndSweep(2 * retention)
 	}
 }
@@ -208,12 +208,12 @@ func (h *harness) checkKind(k store.Kind) {
 					name := fmt.Sprint("n", caseNum)
 					h.doAndCompare(setup(name)...)
 					o := sampleOp(k, name, variant...)
-					if k == store.KindDropTenant || k == store.KindDropAll {
+					if k == store.OpDropTenant || k == store.OpDropAll {
 						if precondition > 0 {
 							continue // drops cannot have a precondition
 						}
 					} else {
-						stat := h.checkRead(op(store.KindStat, name))[0]
+						stat := h.checkRead(op(store.OpStat, name))[0]
 						setPrecondition(&o, precondition, stat.Revision)
 					}
 					if k.IsRead() && idForm != noID {
@@ -232,15 +232,15 @@ func (h *harness) checkKind(k store.Kind) {
 							continue // IDs are scoped to a name, and a drop has none
 						}
 						// Reuse the ID for a different operation.
-						other := sampleOp(store.KindReset, name)
-						if k == store.KindReset {
-							other.Kind = store.KindDelete
+						other := sampleOp(store.OpReset, name)
+						if k == store.OpReset {
+							other.Kind = store.OpDelete
 						}
 						other.Tenant, other.Name = o.Tenant, o.Name
 						setID(&other, o.Options.ID)
 						h.doAndCompare(other)
 					}
-					h.checkRead(op(store.KindStat, name), get(name), op(store.KindCount, name), item(store.KindHasItem, name, "i"), getField(name, "i"))
+					h.checkRead(op(store.OpStat, name), get(name), op(store.OpCount, name), item(store.OpHasItem, name, "i"), getField(name, "i"))
 				}
 			}
 		}
@@ -287,23 +287,23 @@ func setID(o *store.Op, id store.RequestID) {
 func optionVariants(k store.Kind) [][]option {
 	v := [][]option{nil}
 	switch k {
-	case store.KindAdd:
+	case store.OpAdd:
 		v = append(v, []option{upper(6)}, []option{upper(6), saturate()}, []option{lower(9)}, []option{lower(9), saturate()},
 			[]option{lower(9), clamp()}, []option{withTTL(5_000_000)}, []option{withTTL(-1)}, []option{removeExpiry()})
-	case store.KindSet:
-		v = append(v, []option{replace()}, []option{requireKind(store.KindItems)},
+	case store.OpSet:
+		v = append(v, []option{replace()}, []option{requireKind(store.TypeSet)},
 			[]option{withTTL(5_000_000)}, []option{replace(), withTTL(-1)})
-	case store.KindAddCells:
+	case store.OpAddCells:
 		v = append(v, []option{withTTL(5_000_000)}, []option{withTTL(-1)})
-	case store.KindReset:
+	case store.OpReset:
 		v = append(v, []option{withTTL(5_000_000)}, []option{removeExpiry()})
-	case store.KindDelete, store.KindStat:
-		v = append(v, []option{requireKind(store.KindCounter)}, []option{requireKind(store.KindItems)},
-			[]option{requireKind(store.KindHash)})
-	case store.KindSetField, store.KindRename:
+	case store.OpDelete, store.OpStat:
+		v = append(v, []option{requireKind(store.TypeCounter)}, []option{requireKind(store.TypeSet)},
+			[]option{requireKind(store.TypeHash)})
+	case store.OpSetField, store.OpRename:
 		v = append(v, []option{ifItemAbsent()})
-	case store.KindExpire:
-		v = append(v, []option{removeExpiry()}, []option{withTTL(-1)}, []option{requireKind(store.KindItems), withTTL(5_000_000)})
+	case store.OpExpire:
+		v = append(v, []option{removeExpiry()}, []option{withTTL(-1)}, []option{requireKind(store.TypeSet), withTTL(5_000_000)})
 		for cond := store.ExpiryIfNone; cond <= store.ExpiryIfSooner; cond++ {
 			for _, ms := range []int64{5_000_000, 15_000_000} {
 				v = append(v, []option{withExpiry(store.Expiry{Mode: store.ExpirySet, Cond: cond, Ms: ms})},

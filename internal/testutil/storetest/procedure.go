@@ -47,7 +47,7 @@ func (p Procedure) Op(tenant string, id store.RequestID) store.Op {
 			}
 		}
 	}
-	o := store.Op{Kind: store.KindCall, Tenant: tenant, Options: &store.Options{ID: id}}
+	o := store.Op{Kind: store.OpCall, Tenant: tenant, Options: &store.Options{ID: id}}
 	store.SetPayload(&o, string(call.Append(nil)))
 	o.Options.Fingerprint = xxhash.Sum64(input)
 	if len(call.Names) > 0 {
@@ -97,11 +97,11 @@ func (g *Generator) callOp() store.Op {
 				step.Ops = append(step.Ops, o)
 			}
 		}
-		step.AddPrevious = step.Ops[0].Kind == store.KindSet && rng.IntN(2) == 0
+		step.AddPrevious = step.Ops[0].Kind == store.OpSet && rng.IntN(2) == 0
 		p.Steps = append(p.Steps, step)
 		if rng.IntN(4) == 0 {
-			kind := pick(rng, []store.NameKind{store.KindItems, store.KindHash})
-			list := &store.ListRequest{Target: store.ListItems, Tenant: tenant, Name: step.Ops[0].Name, Kind: kind, Limit: 2}
+			kind := pick(rng, []store.NameType{store.TypeSet, store.TypeHash})
+			list := &store.ListRequest{Target: store.ListItems, Tenant: tenant, Name: step.Ops[0].Name, Type: kind, Limit: 2}
 			p.Steps = append(p.Steps, Step{List: list})
 		}
 	}

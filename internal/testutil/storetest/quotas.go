@@ -152,7 +152,7 @@ func testQuotas(h *harness) {
 	h.expectQuota(h.doOne(request(quotarules.Consume, 1)), applied, 1, 0)
 
 	h.advanceAndSweep(20 * time.Second)
-	packed := store.ListRequest{Target: store.ListHiddenNames, Tenant: quipu.DefaultTenant, Kind: store.KindPacked, Limit: 10}
+	packed := store.ListRequest{Target: store.ListHiddenNames, Tenant: quipu.DefaultTenant, Type: store.TypePacked, Limit: 10}
 	if left := h.checkList(packed); len(left) != 1 {
 		h.Errorf("got %+v, want only the reservation to outlast the next period", left)
 	}
@@ -188,11 +188,11 @@ func testQuotaDeferrals(h *harness) {
 // testPackedValues checks that other operations can delete a packed value, but cannot change it.
 func testPackedValues(h *harness) {
 	const ok, wrongKind, name = quipu.CodeOK, quipu.CodeWrongKind, quotarules.LatestPrefix + "q"
-	consume := sampleOp(store.KindQuota, "q")
+	consume := sampleOp(store.OpQuota, "q")
 	h.doOne(consume)
 	steps := []step{
-		{op(store.KindStat, name), ok, 0, 0, none},
-		{op(store.KindSweep, name), ok, 0, 0, none},
+		{op(store.OpStat, name), ok, 0, 0, none},
+		{op(store.OpSweep, name), ok, 0, 0, none},
 		{set(name, 1, replace()), wrongKind, 0, 0, none},
 		{expireOp(name, withTTL(1)), wrongKind, 0, 0, none},
 		{rename(name, "c"), wrongKind, 0, 0, none},
@@ -200,7 +200,7 @@ func testPackedValues(h *harness) {
 		{rename("c", name), wrongKind, 7, 7, none},
 	}
 	for _, k := range kinds() {
-		if k.NameKind() != store.KindNone {
+		if k.NameType() != store.TypeNone {
 			steps = append(steps, step{sampleOp(k, name), wrongKind, 0, 0, none})
 		}
 	}

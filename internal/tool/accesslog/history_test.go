@@ -194,9 +194,9 @@ type deletingBackend struct {
 }
 
 func (b *deletingBackend) Do(ctx context.Context, ops []store.Op, groups []store.Group, results []store.Result) {
-	if ops[0].Kind == store.KindSet && strings.HasSuffix(ops[0].Name, "/offset") {
+	if ops[0].Kind == store.OpSet && strings.HasSuffix(ops[0].Name, "/offset") {
 		b.once.Do(func() {
-			b.Pool.Do(ctx, []store.Op{{Kind: store.KindDropTenant, Tenant: ops[0].Tenant}}, nil, make([]store.Result, 1))
+			b.Pool.Do(ctx, []store.Op{{Kind: store.OpDropTenant, Tenant: ops[0].Tenant}}, nil, make([]store.Result, 1))
 		})
 	}
 	b.Pool.Do(ctx, ops, groups, results)
