@@ -125,8 +125,8 @@ func checkReleaseData(t *testing.T, s *server, tenants ...string) {
 			t.Helper()
 			for command, want := range map[string]string{
 				"get hits":                                    `"value":5,`,
-				"usage calls --subject ann":                   `"start":"2027-01-15T00:00:00+05:30"`,
-				"usage calls --step total":                    `"value":1}`,
+				"usage report calls --subject ann":            `"start":"2027-01-15T00:00:00+05:30"`,
+				"usage report calls --step total":             `"value":1}`,
 				"quota check tokens --step month --limit 100": `"used":0,"reserved":7`,
 			} {
 				checkContains(t, s.mustRun(append(strings.Fields(command), "--json", "--tenant", tenant)...), want)

@@ -18,7 +18,7 @@ def invoice(month: str) -> None:
     for name in ["input_tokens", "output_tokens"]:
         report = quipu.usage(name, start=start, end=end, step="total", by=["subject", "model"])
         if not report.closed:
-            sys.exit(f"the month is still open: when it has ended, run quipu close --tenant {tenant} {end}")
+            sys.exit(f"the month is still open: when it has ended, run quipu usage close --tenant {tenant} {end}")
         lines += ([row.subject, name, row.labels.get("model"), f"{row.value:f}"] for row in report.rows)
     csv.writer(sys.stdout, lineterminator="\n").writerows(lines)
 

@@ -57,12 +57,8 @@ type commands struct {
 	Tenant tenantCmd `cmd:"" group:"data" help:"List or delete tenants."`
 	Import importCmd `cmd:"" group:"data" help:"Count the requests in access logs, each exactly once."`
 
-	Event    eventCmd    `cmd:"" group:"data" help:"Count an event in its hour and day, once per ID."`
-	Load     loadCmd     `cmd:"" group:"data" help:"Count the events in a JSON Lines file, each exactly once."`
-	Usage    usageCmd    `cmd:"" group:"data" help:"Print usage by period, subject or label."`
-	Close    closeCmd    `cmd:"" group:"data" help:"Close usage before a time, so that its invoices cannot change."`
-	Erase    eraseCmd    `cmd:"" group:"data" help:"Delete the usage history of a subject."`
-	TimeZone timeZoneCmd `cmd:"" group:"data" help:"Print or set the time zone of a tenant's periods."`
+	Event eventCmd `cmd:"" group:"data" help:"Count an event in its hour and day, once per ID."`
+	Usage usageCmd `cmd:"" group:"data" help:"Report, load, close or erase usage, or set its time zone."`
 
 	Node     nodeCmd     `cmd:"" group:"admin" help:"Inspect, remove or repair cluster nodes."`
 	Token    tokenCmd    `cmd:"" group:"admin" help:"Create, list or revoke access tokens."`

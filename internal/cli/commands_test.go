@@ -260,7 +260,7 @@ func TestAddressInUse(t *testing.T) {
 // TestEmptyTenant checks that an unset shell variable does not select the default tenant.
 func TestEmptyTenant(t *testing.T) {
 	startNode(t)
-	for _, args := range []string{"add hits", "delete hits", "erase ann", "close 2020-01-01", "import -", "bench"} {
+	for _, args := range []string{"add hits", "delete hits", "usage erase ann", "usage close 2020-01-01", "import -", "bench"} {
 		expectExit(t, args+` --tenant ""`, exitUsage, "tenant")
 	}
 	t.Setenv("QUIPU_TENANT", "")

@@ -35,7 +35,7 @@ type importCmd struct {
 func (*importCmd) Help() string {
 	return `Updates these counters in the tenant: requests, status/CODE, status/2xx and so on, errors (status
 400 and above), bytes, lines/unparsed and path/PATH. Adds client addresses to the item set "clients".
-Also records requests, errors, bytes and clients by each line's own time; see quipu usage.
+Also records requests, errors, bytes and clients by each line's own time; see quipu usage report.
 If the server requires a token, it must have the admin permission for the tenant.
 
 A log is recognized by its content. No line is counted twice, even if you import the log again after it
@@ -45,7 +45,7 @@ These formats are detected, also inside CRI, Docker json-file and syslog lines: 
 If a log does not match its format, the import fails without counting it.`
 }
 
-// minImportTimeout is how long quipu import and quipu load retry a batch, unless --timeout is longer.
+// minImportTimeout is how long quipu import and quipu usage load retry a batch, unless --timeout is longer.
 const minImportTimeout = 5 * time.Minute
 
 // maxUnparsedShown is the number of unparsable lines that are printed as examples.

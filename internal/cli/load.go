@@ -23,12 +23,12 @@ const (
 	loadBatchBytes  = 1 << 20
 )
 
-type loadCmd struct {
+type usageLoadCmd struct {
 	tenantFlags
 	File string `arg:"" help:"JSON Lines file, or - for standard input."`
 }
 
-func (*loadCmd) Help() string {
+func (*usageLoadCmd) Help() string {
 	return `Each line is one event, with the fields of the HTTP API: id, time, name, subject, labels, and value or item.
 Every event needs an id and a time, so loading a file again counts nothing twice.
 
@@ -36,7 +36,7 @@ A malformed or rejected event is printed with its line number. The other events 
 the command then exits with 1. A line of 64 KiB or more stops the command.`
 }
 
-func (c *loadCmd) Run(ctx context.Context) error {
+func (c *usageLoadCmd) Run(ctx context.Context) error {
 	input := os.Stdin
 	if c.File != "-" {
 		file, err := os.Open(c.File)

@@ -51,21 +51,21 @@ func TestLoad(t *testing.T) {
 		messages = append(messages, fmt.Sprintf("line %d: %s", len(lines), bad.message))
 	}
 	file := writeEvents(t, append(lines, `{"id":"last",NOW,"name":"n"}`)...)
-	output := run(t, "load "+file, exitFailure)
+	output := run(t, "usage load "+file, exitFailure)
 	for _, want := range append(messages, "1002 accepted, 0 duplicates, 10 rejected\n") {
 		if !strings.Contains(output, want) {
 			t.Errorf("want %q in the output:\n%s", want, output)
 		}
 	}
-	expectExit(t, "load --json "+file, exitFailure, `{"accepted":0,"duplicates":1002,"rejected":10,"unknown":0}`)
+	expectExit(t, "usage load --json "+file, exitFailure, `{"accepted":0,"duplicates":1002,"rejected":10,"unknown":0}`)
 	expectOutput(t, "get n", "101.000000000000001")
-	expectExit(t, "usage users --by subject,app --csv", 0, ",ann,web,1")
+	expectExit(t, "usage report users --by subject,app --csv", 0, ",ann,web,1")
 
 	const good = `{"id":"a",NOW,"name":"other"}`
-	expectOutput(t, "load "+writeEvents(t, good), "1 accepted, 0 duplicates, 0 rejected")
-	expectExit(t, "load "+writeEvents(t, "", strings.Repeat("x", maxEventLineBytes)), exitFailure, "stopped at line 2: a line must")
-	expectExit(t, "load --tenant _node "+writeEvents(t, "", good), exitFailure, "stopped at line 2")
-	expectExit(t, "load .", exitFailure, "is a directory")
+	expectOutput(t, "usage load "+writeEvents(t, good), "1 accepted, 0 duplicates, 0 rejected")
+	expectExit(t, "usage load "+writeEvents(t, "", strings.Repeat("x", maxEventLineBytes)), exitFailure, "stopped at line 2: a line must")
+	expectExit(t, "usage load --tenant _node "+writeEvents(t, "", good), exitFailure, "stopped at line 2")
+	expectExit(t, "usage load .", exitFailure, "is a directory")
 }
 
 // TestLoadRetries loses the first request, or its response.
@@ -85,7 +85,7 @@ func TestLoadRetries(t *testing.T) {
 			w.WriteHeader(http.StatusBadGateway)
 		}))
 		t.Cleanup(proxy.Close)
-		expectExit(t, fmt.Sprintf("load --server %s --tenant %s %s", proxy.URL, lost, file), exitFailure, "0 rejected, 1 unknown")
+		expectExit(t, fmt.Sprintf("usage load --server %s --tenant %s %s", proxy.URL, lost, file), exitFailure, "0 rejected, 1 unknown")
 		expectOutput(t, "get n --tenant "+lost, "1")
 	}
 }

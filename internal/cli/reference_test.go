@@ -68,15 +68,16 @@ func generateReference(t *testing.T) string {
 	}
 	// rowsOf returns the rows of a command's flags whose names match a regular expression.
 	rowsOf := func(command, names string) []string {
-		i := slices.IndexFunc(parser.Model.Children, func(n *kong.Node) bool { return n.Name == command })
+		leaves := parser.Model.Leaves(false)
+		i := slices.IndexFunc(leaves, func(n *kong.Node) bool { return n.Path() == command })
 		pattern := regexp.MustCompile("^`--(" + names + ")")
-		return slices.DeleteFunc(flagRows(parser.Model.Children[i]), func(row string) bool { return !pattern.MatchString(row) })
+		return slices.DeleteFunc(flagRows(leaves[i]), func(row string) bool { return !pattern.MatchString(row) })
 	}
 	shared := []sharedFlags{
 		{"server", rowsOf("add", "server|timeout|json|token|tls")},
 		{"tenant", rowsOf("add", "tenant")},
 		{"retry", rowsOf("add", "request-id")},
-		{"confirm", rowsOf("erase", "yes")},
+		{"confirm", rowsOf("usage erase", "yes")},
 		{"database", rowsOf("serve", "store|cassandra|bigtable")},
 		{"detection", rowsOf("serve", "detect|lease")},
 	}

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"reflect"
 	"slices"
 	"strings"
 	"text/tabwriter"
@@ -57,13 +56,25 @@ func (c *eventCmd) Run(ctx context.Context, cl *client.Client) error {
 	return printOne(c.JSON, map[string]any{"id": event.ID, "status": status}, status)
 }
 
+// usageCmd has no default subcommand, because a counter may have the name of any subcommand.
 type usageCmd struct {
-	tenantFlags
-	Name *string `arg:"" optional:"" help:"Name of the counter or item set. Without it, list the names that have history."`
-	reportFlags
+	Report   usageReportCmd   `cmd:"" help:"Print usage by period, subject or label."`
+	List     usageListCmd     `cmd:"" help:"List the names that have history."`
+	Load     usageLoadCmd     `cmd:"" help:"Count the events in a JSON Lines file, each exactly once."`
+	Close    usageCloseCmd    `cmd:"" help:"Close usage before a time, so that its invoices cannot change."`
+	Erase    usageEraseCmd    `cmd:"" help:"Delete the usage history of a subject."`
+	TimeZone usageTimeZoneCmd `cmd:"" help:"Print or set the time zone of a tenant's periods."`
 }
 
-type reportFlags struct {
+type usageListCmd struct{ tenantFlags }
+
+func (c *usageListCmd) Run(ctx context.Context, cl *client.Client) error {
+	return printAll(c.JSON, cl.UsageNames(ctx, ""), func(n quipu.UsageName) string { return n.Kind + "\t" + n.Name })
+}
+
+type usageReportCmd struct {
+	tenantFlags
+	Name    string   `arg:"" help:"Name of the counter or item set."`
 	From    string   `help:"Start: a date in the tenant's time zone, or an RFC 3339 time (default: all history)." placeholder:"TIME"`
 	To      string   `help:"Exclusive end of the range (default: the end of all history)." placeholder:"TIME"`
 	Step    string   `help:"minute, hour, day, week, month, year or total (default: day, or total with --top)." placeholder:"STEP"`
@@ -75,17 +86,12 @@ type reportFlags struct {
 	CSV     bool     `help:"Print the report as CSV."`
 }
 
-func (c *usageCmd) Run(ctx context.Context, cl *client.Client) error {
-	switch {
-	case c.CSV && c.JSON:
+func (c *usageReportCmd) Run(ctx context.Context, cl *client.Client) error {
+	if c.CSV && c.JSON {
 		return usageErrorf("--csv and --json cannot be combined")
-	case c.Name == nil && !reflect.ValueOf(c.reportFlags).IsZero():
-		return usageErrorf("a report needs a name; run quipu usage without flags to list the names")
-	case c.Name == nil:
-		return printAll(c.JSON, cl.UsageNames(ctx, ""), func(n quipu.UsageName) string { return n.Kind + "\t" + n.Name })
 	}
 	query := client.UsageQuery{
-		Name: *c.Name, From: c.From, To: c.To, Step: c.Step, Subject: c.Subject, By: c.By, Top: c.Top, Kind: c.Kind,
+		Name: c.Name, From: c.From, To: c.To, Step: c.Step, Subject: c.Subject, By: c.By, Top: c.Top, Kind: c.Kind,
 		Labels: make(map[string][]string),
 	}
 	for _, filter := range c.Label {
@@ -115,7 +121,7 @@ const (
 	histogramHint = `a histogram has history only for its count and sum: use the name %[1]s_count or %[1]s_sum
 `
 	noHistoryHint = `%q has no history: plain writes, such as quipu add and INCR, change only a total, which quipu get prints
-to record history, count with quipu event or OpenTelemetry; to list the names that have history, run quipu usage
+to record history, count with quipu event or OpenTelemetry; to list the names that have history, run quipu usage list
 `
 )
 
@@ -176,13 +182,13 @@ func printUsage(report *quipu.Usage, columns []string) error {
 	return table.Flush()
 }
 
-type closeCmd struct {
+type usageCloseCmd struct {
 	tenantFlags
 	confirmFlags
 	Before *string `arg:"" optional:"" help:"A date or a whole hour in the past. Without it, print the closing time."`
 }
 
-func (c *closeCmd) Run(ctx context.Context, cl *client.Client) (err error) {
+func (c *usageCloseCmd) Run(ctx context.Context, cl *client.Client) (err error) {
 	var calendar quipu.Calendar
 	if c.Before == nil {
 		calendar, err = cl.TimeZone(ctx)
@@ -198,13 +204,13 @@ func (c *closeCmd) Run(ctx context.Context, cl *client.Client) (err error) {
 	return printOne(c.JSON, calendar, "closed before "+calendar.ClosedBefore.Format(time.RFC3339))
 }
 
-type eraseCmd struct {
+type usageEraseCmd struct {
 	tenantFlags
 	confirmFlags
 	Subject string `arg:"" help:"Subject whose history to delete."`
 }
 
-func (c *eraseCmd) Run(ctx context.Context, cl *client.Client) error {
+func (c *usageEraseCmd) Run(ctx context.Context, cl *client.Client) error {
 	if err := c.confirm(ctx, fmt.Sprintf("erase the subject %q of tenant %q", c.Subject, cl.Tenant())); err != nil {
 		return err
 	}
@@ -214,12 +220,12 @@ func (c *eraseCmd) Run(ctx context.Context, cl *client.Client) error {
 	return printOne(c.JSON, map[string]string{"erased": c.Subject}, "erased subject "+c.Subject)
 }
 
-type timeZoneCmd struct {
+type usageTimeZoneCmd struct {
 	tenantFlags
 	Zone *string `arg:"" optional:"" help:"IANA time zone to set, such as Europe/Berlin. It cannot be changed later."`
 }
 
-func (c *timeZoneCmd) Run(ctx context.Context, cl *client.Client) (err error) {
+func (c *usageTimeZoneCmd) Run(ctx context.Context, cl *client.Client) (err error) {
 	var calendar quipu.Calendar
 	if c.Zone == nil {
 		calendar, err = cl.TimeZone(ctx)

@@ -9,30 +9,31 @@ import (
 // TestUsageCommands checks the cases that TestUsageGuide in e2e does not.
 func TestUsageCommands(t *testing.T) {
 	startNodeWithFlags(t, "--time-zone Asia/Kathmandu --max-event-age 48h")
-	expectOutput(t, "time-zone", "Asia/Kathmandu (the server's default; not fixed yet)")
+	expectOutput(t, "usage time-zone", "Asia/Kathmandu (the server's default; not fixed yet)")
 	hour := time.Now().Truncate(time.Hour).Add(-45 * time.Minute).In(time.FixedZone("", (5*60+45)*60))
 	at := " --time " + hour.Format(time.RFC3339)
 	expectOutput(t, "event n -1.5 --id a --label k=x;y=z --label j=1"+at, "accepted")
 	expectOutput(t, "event n -1.5 --id a --label k=x;y=z --label j=1 --json"+at, `{"id":"a","status":"duplicate"}`)
 	expectExit(t, "event n --time "+hour.Add(-49*time.Hour).Format(time.RFC3339), exitFailure, "too-old")
-	expectExit(t, "time-zone UTC", exitFailure, "already has the time zone Asia/Kathmandu")
+	expectExit(t, "usage time-zone UTC", exitFailure, "already has the time zone Asia/Kathmandu")
 
 	end := hour.Add(time.Hour)
-	expectOutput(t, "usage n --step hour --by *",
+	expectOutput(t, "usage report n --step hour --by *",
 		"FROM (Asia/Kathmandu)    TO                       j  k      SUM\n"+
 			hour.Format(hourLayout)+"  "+end.Format(hourLayout)+"  1  x;y=z  -1.5")
-	expectOutput(t, "usage n --step hour --by k --csv",
+	expectOutput(t, "usage report n --step hour --by k --csv",
 		"start,end,k,value\n"+hour.Format(time.RFC3339)+","+end.Format(time.RFC3339)+",x;y=z,-1.5")
-	expectExit(t, "usage n --label k=other", 0, "no usage")
-	expectExit(t, "usage n --label k=other --label k=x;y=z", 0, "-1.5")
-	expectExit(t, "usage n --subject \"\"", exitFailure, "subject is empty")
-	expectOutput(t, "close", "nothing is closed")
-	expectExit(t, "usage n --json", 0, `"labels":{},"value":-1.5}]}`)
-	expectExit(t, "usage n --to 2020-01-01", 0, "no usage")
-	expectExit(t, "usage n --from yesterday --csv", exitFailure, "from must be a date")
+	expectExit(t, "usage report n --label k=other", 0, "no usage")
+	expectExit(t, "usage report n --label k=other --label k=x;y=z", 0, "-1.5")
+	expectExit(t, "usage report n --subject \"\"", exitFailure, "subject is empty")
+	expectOutput(t, "usage close", "nothing is closed")
+	expectExit(t, "usage report n --json", 0, `"labels":{},"value":-1.5}]}`)
+	expectExit(t, "usage report n --to 2020-01-01", 0, "no usage")
+	expectExit(t, "usage report n --from yesterday --csv", exitFailure, "from must be a date")
 	for _, args := range []string{
-		"usage n --csv --json", "usage --csv", "usage n --label k", `event n --id ""`, `event n --item ""`, `event n --subject ""`,
-		"close 2020-01-01", "erase ann",
+		"usage report n --csv --json", "usage report --csv", "usage report n --label k",
+		`event n --id ""`, `event n --item ""`, `event n --subject ""`,
+		"usage close 2020-01-01", "usage erase ann",
 	} {
 		run(t, args, exitUsage)
 	}
@@ -43,17 +44,26 @@ func TestUsageCommands(t *testing.T) {
 	expectExit(t, serveArgs+" --hourly-retention 24h", exitPermanent, "hourly-retention: 24h0m0s is not between 840h")
 }
 
+func TestReportOfSubcommandName(t *testing.T) {
+	startNode(t)
+	for _, name := range []string{"close", "erase"} {
+		run(t, "event "+name+" 7", 0)
+		expectExit(t, "usage report "+name+" --json", 0, `"value":7}`)
+	}
+	expectOutput(t, "usage list", "counter\tclose\ncounter\terase")
+}
+
 func TestUsageWithoutHistory(t *testing.T) {
 	startNode(t)
 	for _, args := range []string{"add plain", "event plainer", "event latency_count", "event rpc_time_seconds_count"} {
 		run(t, args, 0)
 	}
-	expectExit(t, "usage plain", 0, `"plain" has no history: plain writes`)
-	expectExit(t, "usage token_bucket", 0, `"token_bucket" has no history`)
-	expectExit(t, "usage rpc.time", 0, "use the name rpc_time_seconds_count or")
-	expectExit(t, "usage latency", 0, "use the name latency_count or latency_sum")
-	expectExit(t, "usage latency_bucket", 0, "use the name latency_count or latency_sum")
-	if got := run(t, "usage plainer --to 2020-01-01", 0); strings.Contains(got, "history") {
+	expectExit(t, "usage report plain", 0, `"plain" has no history: plain writes`)
+	expectExit(t, "usage report token_bucket", 0, `"token_bucket" has no history`)
+	expectExit(t, "usage report rpc.time", 0, "use the name rpc_time_seconds_count or")
+	expectExit(t, "usage report latency", 0, "use the name latency_count or latency_sum")
+	expectExit(t, "usage report latency_bucket", 0, "use the name latency_count or latency_sum")
+	if got := run(t, "usage report plainer --to 2020-01-01", 0); strings.Contains(got, "history") {
 		t.Errorf("got %q, want no hint for a name that has history in another period", got)
 	}
 }

@@ -324,7 +324,7 @@ func (b *builder) endPeriod(ctx context.Context) (err error) {
 
 func (b *builder) appendRow(r *row) error {
 	if len(b.rows) == limit.UsageRows {
-		return tooLarge("the report has more than %d rows; set limit to get it in pages, or use quipu usage", limit.UsageRows)
+		return tooLarge("the report has more than %d rows; set limit to get it in pages, or use quipu usage report", limit.UsageRows)
 	}
 	if b.lowestTop != nil && r.value.Cmp(*b.lowestTop) <= 0 {
 		return nil
