@@ -94,7 +94,7 @@ func startGuideSession(t *testing.T, store string, variable ...string) *guideSes
 	}
 	// With --no-raw, redis-cli prints replies as it does on a terminal.
 	adapt := strings.NewReplacer("8080", httpPort, "6380", respPort, "redis-cli", "redis-cli --no-raw",
-		"bin/quipu node status", "bin/quipu node status --data "+data)
+		"bin/quipu ps", "bin/quipu ps --data "+data)
 	shell := func(command string) (string, error) {
 		cmd := exec.Command("bash", "-c", adapt.Replace(command))
 		cmd.Dir = repo.Path(t, ".")

@@ -41,14 +41,15 @@ func testUpAndDown(t *testing.T, balancers ...string) {
 		if got := l.status().Nodes[0]; got.PID == oldPID || got.Restarts != 1 {
 			t.Errorf("after killing process %d: got status %+v, want a new PID and 1 restart", oldPID, got)
 		}
-		l.waitUntil("node status to report the recovery", func() bool {
-			return strings.Contains(l.mustRun("node", "status"), " before, ")
+		l.waitUntil("quipu ps to report the recovery", func() bool {
+			return strings.Contains(l.mustRun("ps"), " before, ")
 		})
 		url := "http://" + l.status().HTTP
 		checkContains(t, l.mustRun("node", "status", "n1", "--server", url), "after: signal: killed")
-		checkContains(t, l.mustRun("node", "status", "--server", url), "n1\n", "  requests\n")
+		checkContains(t, l.mustRun("node", "status"), "n1\n", "  requests\n")
 
 		checkContains(t, l.mustRun("down"), "stopped")
+		checkContains(t, l.mustRun("ps", "--json"), `"state":"stopped"`)
 		if s := l.status(); s.PID != 0 || s.State != "stopped" {
 			t.Errorf("after quipu down: got status %+v, want stopped", s)
 		}

@@ -43,6 +43,7 @@ type commands struct {
 	Serve    serveCmd    `cmd:"" group:"run" help:"Run one node."`
 	Up       upCmd       `cmd:"" group:"run" help:"Run a local cluster behind a load balancer."`
 	Down     downCmd     `cmd:"" group:"run" help:"Stop the local cluster and keep its data."`
+	PS       psCmd       `cmd:"" group:"run" help:"List the local cluster's processes."`
 	Simulate simulateCmd `cmd:"" group:"run" help:"Inject faults into a temporary cluster and verify its counts."`
 
 	Add    addCmd    `cmd:"" group:"data" help:"Add to a counter and print its new value."`

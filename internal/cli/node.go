@@ -24,7 +24,7 @@ import (
 
 type nodeCmd struct {
 	List     nodeListCmd     `cmd:"" help:"List the cluster's nodes, and print its ID."`
-	Status   nodeStatusCmd   `cmd:"" help:"Print node counters, or the state of the local cluster."`
+	Status   nodeStatusCmd   `cmd:"" help:"Print node counters."`
 	Transfer nodeTransferCmd `cmd:"" help:"Transfer leadership to a node (embedded store only)."`
 	Remove   nodeRemoveCmd   `cmd:"" help:"Permanently remove a node; with a table store, only a dead or stopped one."`
 	Rebuild  nodeRebuildCmd  `cmd:"" help:"Reset a stopped node so that it resyncs from its peers (embedded store only)."`

@@ -2,7 +2,6 @@ package cli
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"maps"
 	"net/http"
@@ -27,26 +26,20 @@ type nodeStatusCmd struct {
 }
 
 func (*nodeStatusCmd) Help() string {
-	return `With a name, prints that node's counters, even if the node is down, and their values before and
-after its last restart by quipu up. If quipu up is running and no server is specified, it asks that
-cluster.
+	return `Prints the counters of all nodes, or of the named node, even if it is down. For a named node, it also
+prints their values before and after its last restart by quipu up.
 
-Without a name, prints the processes that quipu up is running. If there are none, or if a server is
-specified, prints the counters of all nodes.`
+If quipu up is running and no server is specified, it asks that cluster.`
 }
 
 func (c *nodeStatusCmd) Run(ctx context.Context, command *kong.Context) error {
-	local, localErr := supervisor.ReadCurrentStatus(c.Data)
+	local, _ := supervisor.ReadCurrentStatus(c.Data) // nil without a local cluster
 	fromEnv := os.Getenv("QUIPU_SERVER")
 	if local != nil && strings.TrimPrefix(fromEnv, "http://") == local.HTTP {
 		fromEnv = "" // quipu up tells users to set it to this address
 	}
 	explicitServer := hasFlag(command, "server") || fromEnv != ""
-	localRunning := local != nil && local.PID != 0
-	if localRunning && !explicitServer {
-		if c.Name == "" {
-			return c.printLocal(local)
-		}
+	if local != nil && local.PID != 0 && !explicitServer {
 		c.useLocalCluster(local)
 	}
 	cl, err := c.client()
@@ -56,20 +49,7 @@ func (c *nodeStatusCmd) Run(ctx context.Context, command *kong.Context) error {
 	if c.Name != "" {
 		return c.endpoint().explain(c.printNode(ctx, cl, local))
 	}
-	switch err := c.printAllNodes(ctx, cl); {
-	case err == nil:
-		return nil
-	case explicitServer || local == nil:
-		return errors.Join(c.endpoint().explain(err), localErr)
-	}
-	return c.printLocal(local) // the last recorded state of the stopped local cluster
-}
-
-func (c *nodeStatusCmd) printLocal(local *supervisor.Status) error {
-	if c.JSON {
-		return printJSON(local)
-	}
-	return local.WriteTable(os.Stdout)
+	return c.endpoint().explain(c.printAllNodes(ctx, cl))
 }
 
 // useLocalCluster makes the command connect to the cluster that quipu up is running.

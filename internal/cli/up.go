@@ -322,6 +322,23 @@ func (c *upCmd) printBanner(s *supervisor.Status) error {
 	return nil
 }
 
+type psCmd struct {
+	Data string `help:"Cluster directory." env:"QUIPU_DATA" default:"./data" placeholder:"DIR"`
+	JSON bool   `help:"Print the result as JSON."`
+}
+
+// Run prints the last recorded state if the cluster has stopped.
+func (c *psCmd) Run() error {
+	status, err := supervisor.ReadCurrentStatus(c.Data)
+	if err != nil {
+		return err
+	}
+	if c.JSON {
+		return printJSON(status)
+	}
+	return status.WriteTable(os.Stdout)
+}
+
 type downCmd struct {
 	Data string `help:"Cluster directory." env:"QUIPU_DATA" default:"./data" placeholder:"DIR"`
 }
