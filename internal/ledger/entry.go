@@ -576,6 +576,10 @@ func (d *decoder) options(o *store.Options) {
 		return
 	}
 	fields := binary.LittleEndian.Uint16(b)
+	if fields&store.OptionExtension != 0 {
+		d.fail()
+		return
+	}
 	if fields&store.OptionKey != 0 {
 		o.ID.Key = d.text()
 		o.ID.Ordinal = uint32(d.uvarint())

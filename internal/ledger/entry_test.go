@@ -204,3 +204,15 @@ func TestDecodeRejectsInvalidEntries(t *testing.T) {
 		t.Errorf("decode a record with the maximum number of adds: %v", err)
 	}
 }
+
+func TestDecodeRejectsOptionExtension(t *testing.T) {
+	data := AppendEntry(nil, &Entry{Type: EntryBatch, Batch: batchOf(largestOp)})
+	if err := DecodeEntry(data, new(Entry)); err != nil {
+		t.Fatal(err)
+	}
+	mask := data[bytes.Index(data, store.AppendOptions(nil, largestOp.Options, true /* withID */)):]
+	mask[1] |= 0x80 // the last bit of a little-endian uint16
+	if err := DecodeEntry(data, new(Entry)); !errors.Is(err, ErrMalformed) {
+		t.Errorf("got %v, want %v", err, ErrMalformed)
+	}
+}

@@ -23,6 +23,10 @@ const (
 	OptionPayload
 	OptionSaturate
 	OptionStoreRejection
+
+	// OptionExtension is the last bit. It is reserved to announce a second mask, which the next
+	// option will need. Until then, it is never set, and decoders must reject it.
+	OptionExtension
 )
 
 // AppendOptions appends the encoding of o to dst. It omits ID and StoreRejection unless withID is true.
