@@ -12,7 +12,7 @@
 #             three servers have formed their ring.
 set -euo pipefail
 source "$(dirname "$0")/service.sh"
-cd "$(dirname "$0")/.."
+config=$(cd "$(dirname "$0")/../deploy/cassandra" && pwd)
 port_names=(client internode)
 display_name="Cassandra, which takes a minute or more"
 start_timeout=600 # three servers take minutes on a busy machine
@@ -23,7 +23,7 @@ address() { echo "${NETWORK:-127.0.0}.$1"; }
 
 install() {
 	local version jars
-	version=$(sed -n '/cassandra-all/,/version/s/.*<version>\(.*\)<.*/\1/p' deploy/cassandra/pom.xml)
+	version=$(sed -n '/cassandra-all/,/version/s/.*<version>\(.*\)<.*/\1/p' "$config/pom.xml")
 	jars=$cache/cassandra-$version
 	if [ ! -d "$jars" ]; then
 		require java openjdk-17-jre-headless
@@ -31,7 +31,7 @@ install() {
 		echo "downloading Cassandra $version into $cache" >&2
 		local work
 		work=$(staging_dir)
-		mvn -q -B -f deploy/cassandra/pom.xml dependency:copy-dependencies -DincludeScope=runtime -DoutputDirectory="$work/output" >&2
+		mvn -q -B -f "$config/pom.xml" dependency:copy-dependencies -DincludeScope=runtime -DoutputDirectory="$work/output" >&2
 		publish "$work" "$jars"
 	fi
 	echo "$jars"
@@ -65,10 +65,10 @@ start_member() {
 	for ((n = 1; n <= members; n++)); do seeds+=("$(address $n):$(port $n internode)"); done
 	sed -e "s|@TOKEN@|${tokens[$1 - 1]}|; s|@SEEDS@|$(IFS=, && echo "${seeds[*]}")|; s|@DIR@|$home|" \
 		-e "s|@ADDRESS@|$(address $1)|; s|@SYNC@|$sync|; s|@PAXOS@|$paxos|; s|@ACCESS@|$access|" \
-		-e "s|@PORT@|$(port $1 client)|; s|@STORAGE_PORT@|$(port $1 internode)|" deploy/cassandra/cassandra.yaml >"$home/cassandra.yaml"
+		-e "s|@PORT@|$(port $1 client)|; s|@STORAGE_PORT@|$(port $1 internode)|" "$config/cassandra.yaml" >"$home/cassandra.yaml"
 	[ ! -e "$home/log" ] || mv "$home/log" "$home/log.previous" # `healthy` must not see old lines
-	spawn "$1" java @deploy/cassandra/jvm.options -javaagent:"$(echo "$program"/jamm-*.jar)" \
-		-Dlogback.configurationFile="$PWD/deploy/cassandra/logback.xml" \
+	spawn "$1" java @"$config/jvm.options" -javaagent:"$(echo "$program"/jamm-*.jar)" \
+		-Dlogback.configurationFile="$config/logback.xml" \
 		-Dcassandra.config="file://$home/cassandra.yaml" -Dcassandra.storagedir="$home" -Dcassandra.logdir="$home" \
 		-cp "$program/*" org.apache.cassandra.service.CassandraDaemon
 }
