@@ -41,7 +41,7 @@ echo "run: go mod download -json MODULE@VERSION"
 go_license=$(go env GOROOT)/LICENSE
 [ -e "$go_license" ] || go_license=$(go env GOROOT)/../LICENSE # Homebrew moves it
 section go/LICENSE "$go_license"
-for file in internal/api/dashboard/static/*/LICENSE; do
+for file in internal/api/dashboard/static/third_party/*/LICENSE; do
 	section "$file" "$file"
 done
 packages "$@" | sort -u | license_files | LC_ALL=C sort -u | while IFS='|' read -r title file; do

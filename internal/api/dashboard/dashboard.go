@@ -1,7 +1,8 @@
 // Package dashboard serves the web dashboard, which docs/guides/dashboard.md describes for users.
 //
 // The dashboard is a static page that reads the HTTP API with the user's token. Its files contain no data and need no
-// build step. static/app.js is the entry point, and static/uplot holds unmodified files of the npm package uplot 1.6.32.
+// build step. static/app.js is the entry point.
+// static/third_party/uplot holds unmodified files of the npm package uplot 1.6.32.
 // The rules that decide its counts have unit tests in test/. The browser tests are in e2e/dashboard_test.go.
 package dashboard
 

@@ -23,7 +23,7 @@ func get(url string, header ...string) *httptest.ResponseRecorder {
 func TestReferences(t *testing.T) {
 	reference := regexp.MustCompile(`(?:href|src)="([^"]+)"|from '([^']+)';`)
 	seen := make(map[string]bool)
-	for queue := []string{"/", "/assets/uplot/LICENSE"}; len(queue) > 0; queue = queue[1:] {
+	for queue := []string{"/", "/assets/third_party/uplot/LICENSE"}; len(queue) > 0; queue = queue[1:] {
 		url := queue[0]
 		if seen[url] {
 			continue
@@ -57,7 +57,7 @@ func TestStatus(t *testing.T) {
 		{"/assets/app.js", []string{"If-None-Match", etag}, http.StatusNotModified},
 		{"/assets/api.js", []string{"If-None-Match", etag}, http.StatusOK},
 		{"/assets/app.js", []string{"Range", "bytes=0-0,2-2"}, http.StatusOK},
-		{"/assets/uplot", nil, http.StatusNotFound},
+		{"/assets/third_party/uplot", nil, http.StatusNotFound},
 		{"/assets/../dashboard.go", nil, http.StatusNotFound},
 	} {
 		if got := get(c.url, c.header...).Code; got != c.want {

@@ -1,7 +1,7 @@
 // Line and bar charts, drawn by uPlot.
 
 import {element} from './dom.js';
-import uPlot from './uplot/uPlot.esm.js';
+import uPlot from './third_party/uplot/uPlot.esm.js';
 
 /** The number of series colors in style.css. The last color is gray. */
 export const COLORS = 8;
