@@ -35,13 +35,7 @@ RACE_PACKAGES := $(CLIENT)/... ./internal/testutil/clienttest \
 	./internal/api/respapi ./internal/auth ./internal/background ./internal/limit/... ./internal/network/... \
 	./internal/node/... ./internal/pool ./internal/raftstore ./internal/reload ./internal/tablestore/ring
 
-FUZZ_TARGETS := long-fuzz-api long-fuzz-metering long-fuzz-peers long-fuzz-values long-fuzz-ledger long-fuzz-quotas
-# The parts of make test-long. Each finishes within an hour on two cores.
-LONG_TARGETS := long-packages long-processes long-clients long-systems long-race long-mutants-raft long-mutants-table \
-	$(FUZZ_TARGETS) long-ids long-release aging soak test-kubernetes
-LONG_TEST := scripts/test-integration.sh -tags $(TAGS),integration,long -timeout 90m
-SYSTEM_TESTS := TableStore|TestSystem|Cassandra|DatabaseUnreachable|OversizedBatch|StoreInit
-CLIENT_TESTS := Recipe|Schemathesis|TestPackages|Redis|TestGuideServices
+include scripts/long.mk
 
 .PHONY: help build install release docs version image-files up down log dev example simulate clean-data docker-up docker-down \
 	test test-integration test-long lint vulncheck test-race test-docker sim torture mutants fuzz bench bench-record $(LONG_TARGETS)
@@ -152,48 +146,6 @@ mutants: long-mutants-raft long-mutants-table ## Check that the tests catch each
 
 fuzz: ## Run every fuzz target (FUZZ_TIME=10s each)
 	@scripts/fuzz.sh
-
-# The other long targets. docs/testing.md describes them.
-
-long-packages:
-	$(LONG_TEST) -skip '^TestMutants$$' $$(go list $(ALL_PACKAGES) | grep -v /e2e)
-
-long-processes:
-	$(LONG_TEST) -skip '$(SYSTEM_TESTS)|$(CLIENT_TESTS)|^TestSoak$$|^TestAging$$' ./e2e
-
-long-clients:
-	$(LONG_TEST) -run '$(CLIENT_TESTS)' -skip '$(SYSTEM_TESTS)' ./e2e
-
-long-systems:
-	$(LONG_TEST) -run '$(SYSTEM_TESTS)' ./e2e
-
-long-race:
-	CGO_ENABLED=1 go test -race -short -count=1 -timeout 1h $(CLIENT)/... $$(go list ./internal/... | grep -v /testutil/sim)
-
-long-mutants-raft: MUTATED := ./internal/testutil/sim ./internal/ledger/... ./internal/raftstore/... ./internal/metering/usage \
-	./internal/metering/quota
-long-mutants-table: MUTATED := ./internal/tablestore/...
-long-mutants-raft long-mutants-table:
-	go test -tags $(TAGS),long -v -count=1 -timeout 90m -run '^TestMutants$$' $(MUTATED)
-
-long-fuzz-api: FUZZED := ./internal/api/...
-long-fuzz-metering: FUZZED := ./internal/metering/... ./internal/tool/...
-long-fuzz-peers: FUZZED := ./internal/network/... ./internal/tablestore/...
-long-fuzz-values: FUZZED := $(CLIENT)/... ./internal/store ./internal/raftstore/...
-long-fuzz-ledger: FUZZED := ./internal/ledger/...
-long-fuzz-quotas: FUZZED := ./internal/quotarules
-$(FUZZ_TARGETS):
-	FUZZ_TIME=$(or $(FUZZ_TIME),10m) scripts/fuzz.sh $(FUZZED)
-
-long-ids: build
-	go run ./bench id-soak
-
-long-release: release
-	scripts/test-release.sh $(VERSION)
-	GOOS=darwin GOARCH=arm64 go vet $(ALL_PACKAGES)
-	GOOS=darwin GOARCH=arm64 go vet -tags $(TAGS),integration,long,testhooks,kubernetes ./...
-	GOOS=windows go vet $(CLIENT)/...
-	GOROOT= GOTOOLCHAIN=local scripts/tool.sh go test -C clients/go -count=1 ./...
 
 ##@ Benchmark
 
