@@ -300,6 +300,12 @@ func TestWriteFloodFairness(t *testing.T) {
 				}
 			}
 		})
+		// Wait for the flood to begin, or the other clients could finish before it.
+		const want = ":1\r\n"
+		got := make([]byte, len(want))
+		if _, err := io.ReadFull(flooder, got); err != nil || string(got) != want {
+			t.Errorf("first reply of the flood: got %q, %v; want %q", got, err, want)
+		}
 		streams.Go(func() { io.Copy(io.Discard, flooder) })
 		clients := 100
 		if testing.Short() {
