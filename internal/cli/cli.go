@@ -20,7 +20,6 @@ import (
 	"time"
 
 	"github.com/alecthomas/kong"
-	"github.com/willabides/kongplete"
 
 	"github.com/quipudb/quipu/clients/go/client"
 	"github.com/quipudb/quipu/clients/go/quipu"
@@ -87,7 +86,7 @@ func Run(args []string, version string) int {
 		return exitFailure
 	}
 	if len(args) > 0 && args[0] == completeCommand {
-		kongplete.Complete(parser)
+		printCompletions(parser.Model.Node)
 		return 0
 	}
 

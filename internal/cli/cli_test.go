@@ -72,10 +72,17 @@ func TestCompletion(t *testing.T) {
 		"quipu add hits --req":  "--request-id",
 		"quipu serve --store c": "cassandra",
 		"quipu completion z":    "zsh",
+		"quipu serve --store=c": "cassandra",
+		"quipu completion ":     "bash\nzsh\nfish",
+		"quipu ps --json --":    "--help\n--data\n--json",
+		"quipu usage load ":     "",
 		"quipu nonsense":        "",
 	} {
 		t.Setenv("COMP_LINE", line)
 		expectOutput(t, completeCommand, want)
 	}
+	t.Setenv("COMP_LINE", "quipu add é --req 5")
+	t.Setenv("COMP_POINT", "17") // in characters
+	expectOutput(t, completeCommand, "--request-id")
 	expectOutput(t, "version", "quipu v1.2.3") // other commands ignore COMP_LINE
 }
