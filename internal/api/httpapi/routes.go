@@ -90,13 +90,19 @@ const tenantPath = "/v1/tenants/{tenant}"
 func (s *Server) routeTable() []route {
 	cfg, e := &s.cfg, s.executor
 	table := slices.Concat(
-		nameAPI{e, cfg.AllowFlush}.routes(),
-		batchAPI{e}.routes(),
-		usageAPI{e, &cfg.Metering, usage.NewRecorder(e.backend, &cfg.Metering), s.rejected}.routes(),
-		quotaAPI{e, quota.NewService(e.backend, &cfg.Metering)}.routes(),
-		scrapeAPI{e, cfg.Backend}.routes(),
-		otlpAPI{s.otlp, cfg.Limits, e.gate}.routes(),
-		statusAPI{s.gatekeeper, cfg.Ready, cfg.Status, cfg.Cluster, cfg.ReadOnly}.routes(),
+		nameAPI{executor: e, allowFlush: cfg.AllowFlush}.routes(),
+		batchAPI{executor: e}.routes(),
+		usageAPI{
+			executor: e, metering: &cfg.Metering,
+			recorder: usage.NewRecorder(e.backend, &cfg.Metering), rejected: s.rejected,
+		}.routes(),
+		quotaAPI{executor: e, quotas: quota.NewService(e.backend, &cfg.Metering)}.routes(),
+		scrapeAPI{executor: e, markers: cfg.Backend}.routes(),
+		otlpAPI{receiver: s.otlp, limits: cfg.Limits, gate: e.gate}.routes(),
+		statusAPI{
+			gatekeeper: s.gatekeeper, ready: cfg.Ready, status: cfg.Status,
+			cluster: cfg.Cluster, readOnly: cfg.ReadOnly,
+		}.routes(),
 		pprofRoutes(),
 	)
 	table = append(table, route{
@@ -105,7 +111,10 @@ func (s *Server) routeTable() []route {
 		handler: s.handleOpenAPI, response: map[string]any{},
 	})
 	if cfg.Cluster != nil {
-		table = append(table, clusterAPI{e, &s.failStop, cfg.Cluster, cfg.ClusterID, cfg.ReadTimeout, cfg.Logger}.routes()...)
+		table = append(table, clusterAPI{
+			executor: e, failStop: &s.failStop, cluster: cfg.Cluster, clusterID: cfg.ClusterID,
+			stallTimeout: cfg.ReadTimeout, logger: cfg.Logger,
+		}.routes()...)
 	}
 	if cfg.Metrics != nil {
 		table = append(table, route{
