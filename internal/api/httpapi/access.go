@@ -11,6 +11,7 @@ import (
 	"strings"
 
 	"github.com/quipudb/quipu/clients/go/quipu"
+	"github.com/quipudb/quipu/internal/api/httpconn"
 	"github.com/quipudb/quipu/internal/auth"
 	"github.com/quipudb/quipu/internal/store"
 )
@@ -36,7 +37,7 @@ func (g *gatekeeper) withAccessCheck(rule auth.Rule, action string, next handler
 			a.Denied(err.Code, rule, a.action, a.target)
 			return err
 		}
-		connOf(r).authenticated(a.MemoryOwner())
+		httpconn.AccountOf(r).Authenticated(a.MemoryOwner())
 		r = r.WithContext(context.WithValue(r.Context(), accessKey{}, a))
 		if rule.IsAdmin() {
 			serveAudited(w, r, a, next)
@@ -134,11 +135,17 @@ func serveAudited(w http.ResponseWriter, r *http.Request, a *access, next handle
 			a.Audit(a.action, a.target, "aborted")
 		}
 	}()
-	out := w.(*responseWriter)
-	out.onStart = func(status int) { a.Audit(a.action, a.target, strconv.Itoa(status)) }
+	out := w.(*httpconn.ResponseWriter)
+	out.OnStart(func(status int) { a.Audit(a.action, a.target, strconv.Itoa(status)) })
 	next.ServeHTTP(out, r)
-	out.start(http.StatusOK) // in case the response is empty
+	out.Start(http.StatusOK) // in case the response is empty
 	aborted = false
+}
+
+// mayAccess implements httpconn.AccessFunc.
+func mayAccess(ctx context.Context, kind store.Kind, tenant string) bool {
+	a := currentAccess(ctx)
+	return a == nil || a.Check(auth.RuleFor(kind), tenant) == quipu.CodeOK
 }
 
 // authorizeHidden returns an error unless the caller is an administrator of every tenant in ops.

@@ -8,6 +8,7 @@ import (
 	"strconv"
 
 	"github.com/quipudb/quipu/clients/go/quipu"
+	"github.com/quipudb/quipu/internal/api/httpconn"
 	"github.com/quipudb/quipu/internal/auth"
 	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/store"
@@ -44,9 +45,11 @@ func (a batchAPI) routes() []route {
 const minOpBytes = 24
 
 // parseBatch decodes and validates the body of a batch request.
-func parseBatch(ctx context.Context, gate *decodeGate, body []byte, headerID store.RequestID, allowHidden bool) ([]store.Op, error) {
-	ticket := decodeTicket{gate: gate}
-	defer ticket.release()
+func parseBatch(
+	ctx context.Context, gate *httpconn.DecodeGate, body []byte, headerID store.RequestID, allowHidden bool,
+) ([]store.Op, error) {
+	ticket := gate.Ticket()
+	defer ticket.Release()
 	ops := make([]store.Op, 0, min(limit.BatchOps, len(body)/minOpBytes))
 	hasOwnID := make([]bool, 0, cap(ops))
 	err := decodeArray(body, "operations", wire.Op{Tenant: quipu.DefaultTenant}, func(i int, elem *wire.Op) error {
@@ -55,7 +58,7 @@ func parseBatch(ctx context.Context, gate *decodeGate, body []byte, headerID sto
 			return elementError(err, "", "operation", i)
 		}
 		ops, hasOwnID = append(ops, op), append(hasOwnID, elem.ID != nil)
-		return ticket.pace(ctx, i, &op)
+		return ticket.Pace(ctx, i, &op)
 	}, rejectUnknownFields)
 	if err == nil {
 		err = rejectNulls(body)

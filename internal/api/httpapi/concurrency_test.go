@@ -95,7 +95,7 @@ func TestSpike(t *testing.T) {
 	}{
 		"impatient clients": {timeout: time.Second},
 		"patient clients":   {timeout: time.Minute},
-		"large requests":    {timeout: 3 * time.Second, padding: largeBodyBytes},
+		"large requests":    {timeout: 3 * time.Second, padding: 2 << 10},
 	} {
 		t.Run(name, func(t *testing.T) {
 			withSpikeFixture(t, func(t *testing.T, f *spikeFixture) {
@@ -150,24 +150,4 @@ func TestNoSheddingWithoutOverload(t *testing.T) {
 			})
 		})
 	}
-}
-
-// TestOvertakenRequestSetsNoLimit checks a request that is slow for its own reasons, such as a slow upload.
-func TestOvertakenRequestSetsNoLimit(t *testing.T) {
-	l, now := newConcurrencyLimiter(1, 5*time.Second), time.Now()
-	acquire := func() permit {
-		p, ok := l.acquire(clientKey{}, now)
-		if !ok {
-			t.Fatal("a request was rejected")
-		}
-		return p
-	}
-	other, slow := acquire(), acquire()
-	for range 10 {
-		now = now.Add(time.Second)
-		l.release(other, now, false, nil)
-		other = acquire()
-	}
-	l.release(slow, now, true, nil)
-	acquire()
 }

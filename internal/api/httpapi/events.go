@@ -15,6 +15,7 @@ import (
 	"github.com/go-json-experiment/json/jsontext"
 
 	"github.com/quipudb/quipu/clients/go/quipu"
+	"github.com/quipudb/quipu/internal/api/httpconn"
 	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/metering"
 	"github.com/quipudb/quipu/internal/metering/usage"
@@ -68,7 +69,7 @@ func ParseEvent(data []byte) (quipu.Event, error) {
 // eventList decodes and validates an array of events, one event at a time.
 type eventList struct {
 	events []usage.Event
-	pace   func(i int) error // see decodeTicket.pace
+	pace   func(i int) error // see httpconn.DecodeTicket.Pace
 }
 
 // UnmarshalJSONFrom implements json.UnmarshalerFrom.
@@ -93,13 +94,13 @@ func (l *eventList) UnmarshalJSONFrom(d *jsontext.Decoder) error {
 }
 
 // parseEvents decodes and validates the body of a request. op represents each event at the decode gate.
-func parseEvents(ctx context.Context, gate *decodeGate, body []byte, op *store.Op) ([]usage.Event, error) {
-	ticket := decodeTicket{gate: gate}
-	defer ticket.release()
+func parseEvents(ctx context.Context, gate *httpconn.DecodeGate, body []byte, op *store.Op) ([]usage.Event, error) {
+	ticket := gate.Ticket()
+	defer ticket.Release()
 	var request struct {
 		Events eventList `json:"events"`
 	}
-	request.Events.pace = func(i int) error { return ticket.pace(ctx, i, op) }
+	request.Events.pace = func(i int) error { return ticket.Pace(ctx, i, op) }
 	if err := unmarshal(body, &request); err != nil {
 		return nil, err
 	}
@@ -128,7 +129,7 @@ func (a usageAPI) handlePostEvents(w http.ResponseWriter, r *http.Request) error
 	}
 	// An event has about a dozen operations, but only one group exists at a time.
 	const eventBytes, groupBytes = 6 << 10, 8 * limit.BatchBytes
-	if err := connOf(r).reserve(min(len(events)*eventBytes, groupBytes)); err != nil {
+	if err := httpconn.AccountOf(r).Reserve(min(len(events)*eventBytes, groupBytes)); err != nil {
 		return err
 	}
 	if a.limits.HasRateLimits() {

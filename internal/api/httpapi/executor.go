@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/quipudb/quipu/clients/go/quipu"
+	"github.com/quipudb/quipu/internal/api/httpconn"
 	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/pool"
 	"github.com/quipudb/quipu/internal/store"
@@ -19,7 +20,7 @@ import (
 type executor struct {
 	backend     Backend // a checkedBackend
 	limits      *limit.Tenants
-	gate        *decodeGate
+	gate        *httpconn.DecodeGate
 	deadline    time.Duration
 	idRetention time.Duration
 }

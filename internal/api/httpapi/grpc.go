@@ -18,6 +18,7 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/quipudb/quipu/clients/go/quipu"
+	"github.com/quipudb/quipu/internal/api/httpconn"
 	"github.com/quipudb/quipu/internal/limit"
 )
 
@@ -43,7 +44,7 @@ func isGRPC(r *http.Request) bool {
 // readGRPCMessage returns the decompressed message of a call.
 func readGRPCMessage(w http.ResponseWriter, r *http.Request) ([]byte, error) {
 	w.Header().Set("Grpc-Accept-Encoding", "gzip")
-	connOf(r).stalled()
+	httpconn.AccountOf(r).Stalled()
 	var prefix [grpcPrefixBytes]byte
 	if _, err := io.ReadFull(r.Body, prefix[:]); errors.Is(err, io.EOF) {
 		return nil, quipu.Invalid("body", "has no gRPC message")
@@ -68,7 +69,7 @@ func readGRPCMessage(w http.ResponseWriter, r *http.Request) ([]byte, error) {
 	case int64(len(message)) != length:
 		return nil, quipu.Invalid("body", "must be one gRPC message of %d bytes, as its prefix says", length)
 	case compressed:
-		return gunzip(connOf(r), message)
+		return gunzip(httpconn.AccountOf(r), message)
 	}
 	return message, nil
 }
@@ -79,7 +80,7 @@ func writeGRPCMessage(w http.ResponseWriter, message []byte) {
 	w.Header().Set(http.TrailerPrefix+"Grpc-Status", "0")
 	prefix := binary.BigEndian.AppendUint32([]byte{0}, uint32(len(message)))
 	w.Write(append(prefix, message...))
-	flush(w)
+	httpconn.Flush(w)
 }
 
 // writeGRPCError fails a call. The status is in the header ("Trailers-Only"), because the Java SDK looks only there to
@@ -96,8 +97,8 @@ func writeGRPCError(w http.ResponseWriter, p *problem) {
 		details, _ := proto.Marshal(s.Proto())
 		header.Set("Grpc-Status-Details-Bin", base64.RawStdEncoding.EncodeToString(details))
 	}
-	if out, ok := w.(*responseWriter); ok {
-		out.start(otlpStatus(p)) // the statistics must count an error
+	if out, ok := w.(*httpconn.ResponseWriter); ok {
+		out.Start(otlpStatus(p)) // the statistics must count an error
 	}
 	w.WriteHeader(http.StatusOK)
 }

@@ -21,6 +21,7 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/types/known/emptypb"
 
+	"github.com/quipudb/quipu/internal/api/httpconn"
 	"github.com/quipudb/quipu/internal/auth/authtest"
 	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/testutil/testcert"
@@ -199,7 +200,7 @@ func TestTLSPrefersHTTP1(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer resp.Body.Close()
-	body, err := readAll(nil, resp.Body, -1)
+	body, err := readAll(httpconn.Account{}, resp.Body, -1)
 	if err != nil || resp.ProtoMajor != 1 || string(body) != empty || resp.Trailer.Get("Grpc-Status") != "0" {
 		t.Errorf("got %s %q with the trailer %v, error %v", resp.Proto, body, resp.Trailer, err)
 	}

@@ -15,7 +15,6 @@ import (
 	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/status"
 
-	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/limit/budget"
 	"github.com/quipudb/quipu/internal/testutil/poll"
 )
@@ -119,7 +118,7 @@ func TestMalformedStreamsAreCharged(t *testing.T) {
 	for i := range uint32(maxStreams) {
 		c.startExport(2*i+1, "", malformed)
 	}
-	want := int64(connBytes + http2Bytes + (maxStreams-1)*streamBytes(limit.HeaderBytes))
+	want := int64(connBytes + http2Bytes + (maxStreams-1)*pendingStreamBytes)
 	poll.Until(t, "the streams to be charged", func() bool { return s.cfg.Memory.Stats().Connections.Used == want })
 
 	// Replacing them with new ones ends the connection.

@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"github.com/quipudb/quipu/clients/go/quipu"
+	"github.com/quipudb/quipu/internal/api/httpconn"
 	"github.com/quipudb/quipu/internal/pool"
 	"github.com/quipudb/quipu/internal/store"
 	"github.com/quipudb/quipu/internal/wire"
@@ -23,9 +24,9 @@ var (
 var errValueMissing = errors.New("item has no ID or no tenant")
 
 // parseItems decodes and validates the body of POST /items.
-func parseItems(ctx context.Context, gate *decodeGate, body []byte, id store.RequestID) ([]store.Op, error) {
-	ticket := decodeTicket{gate: gate}
-	defer ticket.release()
+func parseItems(ctx context.Context, gate *httpconn.DecodeGate, body []byte, id store.RequestID) ([]store.Op, error) {
+	ticket := gate.Ticket()
+	defer ticket.Release()
 	var ops []store.Op
 	err := decodeArray(body, "items", itemJSON{}, func(i int, item *itemJSON) error {
 		if item.ID == "" || item.Tenant == "" {
@@ -42,7 +43,7 @@ func parseItems(ctx context.Context, gate *decodeGate, body []byte, id store.Req
 		if err := op.Validate(); err != nil {
 			return err
 		}
-		return ticket.pace(ctx, i, &op)
+		return ticket.Pace(ctx, i, &op)
 	})
 	return ops, err
 }

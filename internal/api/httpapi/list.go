@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/quipudb/quipu/clients/go/quipu"
+	"github.com/quipudb/quipu/internal/api/httpconn"
 	"github.com/quipudb/quipu/internal/auth"
 	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/store"
@@ -40,7 +41,7 @@ func parseListRequest(r *http.Request, target store.ListTarget, kind store.NameT
 		return req, quipu.Invalid("cursor", "is malformed")
 	}
 	req.After = string(after) // the dashboard's buckets.js builds such cursors, to skip names
-	if err := connOf(r).reserve(req.Limit * nameBytes); err != nil {
+	if err := httpconn.AccountOf(r).Reserve(req.Limit * nameBytes); err != nil {
 		return req, err
 	}
 	if target == store.ListTenants {

@@ -19,6 +19,17 @@ import (
 
 const testLargeBytes = 4 << 20
 
+// The charges and limits that the tests expect of package httpconn.
+const (
+	connBytes          = 24 << 10
+	keptBytes          = 8 << 10
+	headerFactor       = 16
+	http2Bytes         = 96 << 10
+	windowBytes        = 64 << 10
+	pendingStreamBytes = connBytes + windowBytes + limit.HeaderBytes*headerFactor
+	maxStreams         = 8
+)
+
 // paddedAdd returns a request that adds 1 to a counter, with a body of the given size.
 func paddedAdd(size int) string {
 	return fmt.Sprintf("POST /v1/tenants/default/counters/c/add HTTP/1.1\r\nHost: localhost\r\nContent-Length: %d\r\n\r\n{%s}",

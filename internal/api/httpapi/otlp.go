@@ -10,6 +10,7 @@ import (
 	"github.com/klauspost/compress/gzip"
 
 	"github.com/quipudb/quipu/clients/go/quipu"
+	"github.com/quipudb/quipu/internal/api/httpconn"
 	"github.com/quipudb/quipu/internal/auth"
 	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/metering/otlp"
@@ -27,7 +28,7 @@ const (
 type otlpAPI struct {
 	receiver *otlp.Receiver
 	limits   *limit.Tenants
-	gate     *decodeGate
+	gate     *httpconn.DecodeGate
 }
 
 func (a otlpAPI) routes() []route {
@@ -56,7 +57,7 @@ func (a otlpAPI) handleExportMetrics(w http.ResponseWriter, r *http.Request) err
 	}
 	body, err := readRawBody(w, r, r.ContentLength)
 	if err == nil && compression == "gzip" {
-		body, err = gunzip(connOf(r), body)
+		body, err = gunzip(httpconn.AccountOf(r), body)
 	}
 	if err != nil {
 		return err
@@ -139,35 +140,35 @@ func otlpEncoding(r *http.Request) (otlp.Encoding, bool) {
 
 // decodeOTLP decodes a body, and reserves the memory to count its points.
 func (a otlpAPI) decodeOTLP(r *http.Request, tenant string, e otlp.Encoding, body []byte) (*otlp.Request, error) {
-	c := connOf(r)
-	ticket := decodeTicket{gate: a.gate}
-	defer ticket.release()
+	account := httpconn.AccountOf(r)
+	ticket := a.gate.Ticket()
+	defer ticket.Release()
 	req, err := e.Decode(body, func(size int) error {
 		const smallBytes = 256 << 10 // decoding this takes about as long as one turn of a batch
-		if err := c.reserve(size); err != nil || size < smallBytes {
+		if err := account.Reserve(size); err != nil || size < smallBytes {
 			return err
 		}
-		return ticket.pace(r.Context(), decodeSlice, &store.Op{Kind: store.OpAdd, Tenant: tenant})
+		return ticket.Pace(r.Context(), httpconn.DecodeSlice, &store.Op{Kind: store.OpAdd, Tenant: tenant})
 	})
 	if err != nil {
 		return nil, err
 	}
-	ticket.release()
-	req.Reserve = c.reserve
-	return req, c.reserve(req.ExportBytes())
+	ticket.Release()
+	req.Reserve = account.Reserve
+	return req, account.Reserve(req.ExportBytes())
 }
 
 // gunzip decompresses a body, up to the same limit as for an uncompressed body.
-func gunzip(c *conn, compressed []byte) ([]byte, error) {
+func gunzip(account httpconn.Account, compressed []byte) ([]byte, error) {
 	const decompressorBytes = 64 << 10
-	if err := c.reserve(decompressorBytes); err != nil {
+	if err := account.Reserve(decompressorBytes); err != nil {
 		return nil, err
 	}
 	in, err := gzip.NewReader(bytes.NewReader(compressed))
 	if err != nil {
 		return nil, quipu.Invalid("body", "is not gzip: %v", err)
 	}
-	return readAll(c, http.MaxBytesReader(nil, in, limit.BodyBytes), -1)
+	return readAll(account, http.MaxBytesReader(nil, in, limit.BodyBytes), -1)
 }
 
 // otlpStatus returns the status of p for an OTLP sender, which retries only after 429, 502, 503 and 504.

@@ -11,6 +11,7 @@ import (
 	"github.com/go-json-experiment/json"
 
 	"github.com/quipudb/quipu/clients/go/quipu"
+	"github.com/quipudb/quipu/internal/api/httpconn"
 	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/store"
 	"github.com/quipudb/quipu/internal/wire"
@@ -22,7 +23,7 @@ type handlerFunc func(http.ResponseWriter, *http.Request) error
 // ServeHTTP calls h, and responds with its error, if any.
 func (h handlerFunc) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	if err := h(w, r); err != nil {
-		connOf(r).release() // the client may take long to receive the error
+		httpconn.AccountOf(r).Release() // the client may take long to receive the error
 		WriteError(w, r, err)
 	}
 }

@@ -10,6 +10,7 @@ import (
 	"github.com/danielgtaylor/huma/v2"
 
 	"github.com/quipudb/quipu/clients/go/quipu"
+	"github.com/quipudb/quipu/internal/api/httpconn"
 	"github.com/quipudb/quipu/internal/auth"
 	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/metering/quota"
@@ -196,7 +197,7 @@ func (a quotaAPI) handleListQuotas(w http.ResponseWriter, r *http.Request) error
 	if minShare.Sign() > 0 {
 		reads = limit.ListPage
 	}
-	if err := connOf(r).reserve(reads * quotaReadBytes); err != nil {
+	if err := httpconn.AccountOf(r).Reserve(reads * quotaReadBytes); err != nil {
 		return err
 	}
 	return a.serveQuota(w, r, store.OpStat, func(ctx context.Context, _ string) (any, error) {
@@ -264,9 +265,9 @@ func (a quotaAPI) handleScrapeQuotas(w http.ResponseWriter, r *http.Request) err
 			bytes += scrapedQuotaBytes + scrapedNameFactor*len(quotas[i].Name)
 		}
 		all, req.After = append(all, quotas...), next
-		return connOf(r).reserve(bytes)
+		return httpconn.AccountOf(r).Reserve(bytes)
 	}
-	if err := connOf(r).reserve(req.Limit * quotaReadBytes); err != nil {
+	if err := httpconn.AccountOf(r).Reserve(req.Limit * quotaReadBytes); err != nil {
 		return err
 	}
 	for more := true; more; more = req.After != "" {

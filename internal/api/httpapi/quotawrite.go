@@ -10,6 +10,7 @@ import (
 	"github.com/go-json-experiment/json/jsontext"
 
 	"github.com/quipudb/quipu/clients/go/quipu"
+	"github.com/quipudb/quipu/internal/api/httpconn"
 	"github.com/quipudb/quipu/internal/auth"
 	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/metering"
@@ -349,7 +350,7 @@ func (a quotaAPI) handleQuotaBatch(w http.ResponseWriter, r *http.Request) error
 			unlistedQuotas += limit.QuotasPerRequest - len(requests[i].Quotas)
 		}
 	}
-	if err := connOf(r).reserve(unlistedQuotas * quotaReadBytes); err != nil {
+	if err := httpconn.AccountOf(r).Reserve(unlistedQuotas * quotaReadBytes); err != nil {
 		return err
 	}
 	results, err := a.execute(r, requests...)

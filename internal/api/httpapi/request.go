@@ -16,6 +16,7 @@ import (
 	"github.com/go-json-experiment/json/jsontext"
 
 	"github.com/quipudb/quipu/clients/go/quipu"
+	"github.com/quipudb/quipu/internal/api/httpconn"
 	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/store"
 	"github.com/quipudb/quipu/internal/wire"
@@ -34,20 +35,20 @@ func readBody(w http.ResponseWriter, r *http.Request) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	return body, connOf(r).reserve(decodedBytes(body))
+	return body, httpconn.AccountOf(r).Reserve(decodedBytes(body))
 }
 
 // readRawBody is the part of readBody that does not depend on the body's format. See readAll for length.
 func readRawBody(w http.ResponseWriter, r *http.Request, length int64) ([]byte, error) {
-	c := connOf(r)
-	c.stalled()
-	body, err := readAll(c, http.MaxBytesReader(w, r.Body, limit.BodyBytes), length)
-	c.working()
-	if out, ok := w.(*responseWriter); ok {
-		out.requestBytes = int64(len(body))
+	account := httpconn.AccountOf(r)
+	account.Stalled()
+	body, err := readAll(account, http.MaxBytesReader(w, r.Body, limit.BodyBytes), length)
+	account.Working()
+	if out, ok := w.(*httpconn.ResponseWriter); ok {
+		out.RecordRequestBody(len(body))
 	}
 	if err == nil {
-		c.bodyRead(len(body))
+		account.BodyRead(len(body))
 	}
 	return body, err
 }
@@ -56,7 +57,7 @@ func readRawBody(w http.ResponseWriter, r *http.Request, length int64) ([]byte, 
 // so that a header alone reserves little. Beyond smallBodyBytes, a body of known length is reserved at once.
 // Concurrent uploads then wait their turn, instead of each holding a part of the memory. If the body is longer
 // than length, the result has one extra byte.
-func readAll(c *conn, in io.Reader, length int64) ([]byte, error) {
+func readAll(account httpconn.Account, in io.Reader, length int64) ([]byte, error) {
 	const firstBytes, smallBodyBytes = 4 << 10, 32 << 10
 	maxSize := limit.BodyBytes + 1 // the extra byte reveals the end, or an oversized body
 	if length >= 0 {
@@ -69,7 +70,7 @@ func readAll(c *conn, in io.Reader, length int64) ([]byte, error) {
 			if size >= maxSize-1 || size > smallBodyBytes && length >= 0 {
 				size = maxSize
 			}
-			if err := c.reserve((size - cap(body)) * bodyFactor); err != nil {
+			if err := account.Reserve((size - cap(body)) * bodyFactor); err != nil {
 				return nil, err
 			}
 			body = append(make([]byte, 0, size), body...)

@@ -14,6 +14,7 @@ import (
 	"github.com/prometheus/common/model"
 
 	"github.com/quipudb/quipu/clients/go/quipu"
+	"github.com/quipudb/quipu/internal/api/httpconn"
 	"github.com/quipudb/quipu/internal/auth"
 	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/metering/scrape"
@@ -85,7 +86,7 @@ func (a scrapeAPI) parseScrape(r *http.Request) (scrape.Request, error) {
 	q := r.URL.Query()
 	req := scrape.Request{
 		Tenant: r.PathValue("tenant"), Prefix: q.Get(prefixParam.name),
-		Markers: a.markers, ReadTimeout: a.deadline, Reserve: connOf(r).reserve,
+		Markers: a.markers, ReadTimeout: a.deadline, Reserve: httpconn.AccountOf(r).Reserve,
 	}
 	if err := quipu.ValidateTenant(req.Tenant); err != nil {
 		return req, err

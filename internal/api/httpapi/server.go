@@ -6,6 +6,7 @@
 //
 // Each feature is a type, such as nameAPI or quotaAPI, that holds its dependencies and lists its routes.
 // routes.go joins them in one table, which drives both request dispatch and the OpenAPI document.
+// Package httpconn manages the connections, and protects the node from overload.
 package httpapi
 
 import (
@@ -16,17 +17,18 @@ import (
 	"log/slog"
 	"net"
 	"net/http"
+	"runtime"
 	"sync/atomic"
 	"time"
 
 	"golang.org/x/time/rate"
 
+	"github.com/quipudb/quipu/internal/api/httpconn"
 	"github.com/quipudb/quipu/internal/auth"
 	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/limit/budget"
 	"github.com/quipudb/quipu/internal/metering"
 	"github.com/quipudb/quipu/internal/metering/otlp"
-	"github.com/quipudb/quipu/internal/network/backlog"
 	"github.com/quipudb/quipu/internal/pool"
 	"github.com/quipudb/quipu/internal/store"
 	"github.com/quipudb/quipu/internal/wire"
@@ -98,9 +100,8 @@ type Server struct {
 	rejected   *rejectedEvents
 	gatekeeper *gatekeeper
 	executor   *executor
+	limiter    *httpconn.Limiter
 	failStop
-
-	smallRequests, largeRequests *concurrencyLimiter
 
 	otherClusterLog rate.Sometimes
 }
@@ -129,15 +130,16 @@ func New(cfg Config) (*Server, error) {
 	cfg.WriteTimeout = cmp.Or(max(cfg.WriteTimeout, 0), cfg.ReadTimeout+cfg.Deadline+time.Minute)
 
 	s := &Server{cfg: cfg, gatekeeper: &gatekeeper{cfg.Auth, cfg.AllowedHosts}, failStop: failStop{crash}}
-	s.smallRequests = newConcurrencyLimiter(minSmallLimit, cfg.Deadline)
-	s.largeRequests = newConcurrencyLimiter(minLargeLimit, cfg.Deadline)
+	s.limiter = httpconn.NewLimiter(cfg.Deadline)
 	s.otherClusterLog.Interval = time.Minute
 	s.cfg.Backend = failStopBackend{cfg.Backend, &s.failStop}
 	if cfg.ReadOnly {
 		s.cfg.Backend = readOnlyBackend{s.cfg.Backend}
 	}
+	decoders := max(runtime.GOMAXPROCS(0)-1, 1) // leaves one CPU for all other work
+	gate := httpconn.NewDecodeGate(decoders, cfg.Deadline, mayAccess)
 	s.executor = &executor{
-		backend: newCheckedBackend(s.cfg.Backend), limits: cfg.Limits, gate: newDecodeGate(cfg.Deadline),
+		backend: newCheckedBackend(s.cfg.Backend), limits: cfg.Limits, gate: gate,
 		deadline: cfg.Deadline, idRetention: cfg.RequestIDRetention,
 	}
 	s.otlp = otlp.NewReceiver(otlp.Config{
@@ -160,16 +162,28 @@ func (s *Server) Handler() http.Handler { return s.handler }
 
 // Serve accepts connections on l. It returns nil after Shutdown.
 func (s *Server) Serve(l net.Listener) error {
-	paced := &pacedListener{
-		Listener: &backlog.Listener{Listener: l}, logger: s.cfg.Logger, delayed: &s.stats.delayedAccepts, pause: sleepAndYield,
-	}
-	s.http.ConnState = paced.setState
-	s.http.Handler = paced.withOverloadHeader(s.handler)
+	s.http.Handler = s.handler
+	paced := httpconn.PaceAccepts(s.http, l, s.cfg.Logger, func() { s.stats.delayedAccepts.Add(1) })
 	err := Serve(s.http, paced, s.cfg.Memory, s.cfg.MaxConnections, s.cfg.TLS)
 	if errors.Is(err, http.ErrServerClosed) {
 		return nil
 	}
 	return err
+}
+
+// Serve calls [httpconn.Serve] with the API's rule for HTTP/2. tlsConfig may be nil.
+func Serve(
+	server *http.Server, l net.Listener, memory *budget.Budget, maxConnections int, tlsConfig *tls.Config,
+) error {
+	return httpconn.Serve(server, l, httpconn.Config{
+		Memory: memory, MaxConnections: maxConnections, TLS: tlsConfig,
+		IsGRPC: isGRPC, RejectHTTP2: rejectHTTP2,
+	})
+}
+
+func rejectHTTP2(w http.ResponseWriter, r *http.Request) {
+	// A gRPC client reports this status as UNIMPLEMENTED.
+	WriteError(w, r, notFound(wire.Stale{}, "HTTP/2 serves only OTLP over gRPC; use HTTP/1.1 for all other requests"))
 }
 
 // Shutdown stops accepting connections and waits for in-flight requests. If ctx is done first, it
@@ -202,7 +216,7 @@ func (s *Server) OTLPStats() otlp.Stats { return s.otlp.Stats() }
 type atomicStats struct {
 	requests, clientErrors, serverErrors, micros, bytesIn, bytesOut, otherCluster atomic.Uint64
 
-	shed, delayedAccepts atomic.Uint64
+	delayedAccepts atomic.Uint64
 }
 
 // Stats returns the current totals.
@@ -211,16 +225,16 @@ func (s *Server) Stats() Stats {
 	return Stats{
 		Requests: c.requests.Load(), ClientErrors: c.clientErrors.Load(), ServerErrors: c.serverErrors.Load(),
 		Microseconds: c.micros.Load(), BytesIn: c.bytesIn.Load(), BytesOut: c.bytesOut.Load(), OtherCluster: c.otherCluster.Load(),
-		Shed: c.shed.Load(), DelayedAccepts: c.delayedAccepts.Load(),
+		Shed: s.limiter.Rejected(), DelayedAccepts: c.delayedAccepts.Load(),
 	}
 }
 
 // withStats wraps next to record requests in s.stats, except those whose mux pattern is true in
-// uncounted, which has an entry for every route.
+// uncounted, which has an entry for every route. It passes an *httpconn.ResponseWriter to next.
 func (s *Server) withStats(next http.Handler, uncounted map[string]bool) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		start := time.Now()
-		out := &responseWriter{ResponseWriter: w, conn: connOf(r)}
+		out := httpconn.NewResponseWriter(w, r)
 		next.ServeHTTP(out, r)
 		skip, matched := uncounted[r.Pattern]
 		if skip {
@@ -236,50 +250,23 @@ func (s *Server) withStats(next http.Handler, uncounted map[string]bool) http.Ha
 		}
 		s.stats.requests.Add(1)
 		s.stats.micros.Add(uint64(elapsed.Microseconds()))
-		s.stats.bytesOut.Add(uint64(out.bytes))
-		s.stats.bytesIn.Add(uint64(max(r.ContentLength, out.requestBytes)))
+		bytesIn, bytesOut := out.BodyBytes()
+		s.stats.bytesOut.Add(uint64(bytesOut))
+		s.stats.bytesIn.Add(uint64(max(r.ContentLength, bytesIn)))
 		switch {
-		case out.status >= 500:
+		case out.Status() >= 500:
 			s.stats.serverErrors.Add(1)
-		case out.status >= 400:
+		case out.Status() >= 400:
 			s.stats.clientErrors.Add(1)
 		}
 	})
 }
 
-// responseWriter observes a response for the statistics, the memory budget and the audit log. withStats passes one to
-// every route.
-type responseWriter struct {
-	http.ResponseWriter
-	conn    *conn
-	onStart func(status int) // may be nil
-	status  int              // 0 until the response starts
-	bytes   int
-
-	requestBytes int64 // how much of the request's body has been read
-}
-
-// start records the status, unless the response has already started.
-func (w *responseWriter) start(status int) {
-	if w.status == 0 && w.onStart != nil {
-		w.onStart(status)
+// withConcurrencyLimit returns a handler that calls next unless the node is overloaded. It needs an
+// authenticated request.
+func (s *Server) withConcurrencyLimit(next handlerFunc) handlerFunc {
+	return func(w http.ResponseWriter, r *http.Request) error {
+		token := currentAccess(r.Context()).MemoryOwner()
+		return s.limiter.Do(r, token, r.PathValue("tenant"), func() error { return next(w, r) })
 	}
-	w.status = cmp.Or(w.status, status)
 }
-
-func (w *responseWriter) WriteHeader(status int) {
-	w.start(status)
-	w.ResponseWriter.WriteHeader(status)
-}
-
-func (w *responseWriter) Write(p []byte) (int, error) {
-	w.start(http.StatusOK)
-	w.conn.stalled()
-	defer w.conn.working()
-	n, err := w.ResponseWriter.Write(p)
-	w.bytes += n
-	return n, err
-}
-
-// Unwrap gives http.ResponseController access to the underlying writer.
-func (w *responseWriter) Unwrap() http.ResponseWriter { return w.ResponseWriter }

@@ -10,6 +10,7 @@ import (
 	"github.com/danielgtaylor/huma/v2"
 
 	"github.com/quipudb/quipu/clients/go/quipu"
+	"github.com/quipudb/quipu/internal/api/httpconn"
 	"github.com/quipudb/quipu/internal/auth"
 	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/metering"
@@ -115,7 +116,7 @@ type timeZoneJSON struct {
 }
 
 func (a usageAPI) newReporter(r *http.Request, tenant string) *usage.Reporter {
-	return &usage.Reporter{Reader: a.backend, Config: a.metering, Tenant: tenant, Reserve: connOf(r).reserve}
+	return &usage.Reporter{Reader: a.backend, Config: a.metering, Tenant: tenant, Reserve: httpconn.AccountOf(r).Reserve}
 }
 
 func (a usageAPI) handleUsage(w http.ResponseWriter, r *http.Request) error {

@@ -1,4 +1,4 @@
-package httpapi
+package httpconn
 
 import (
 	"log/slog"
@@ -22,8 +22,8 @@ import (
 type pacedListener struct {
 	*backlog.Listener
 	logger  *slog.Logger
-	delayed *atomic.Uint64 // counts the delays of Accept
-	pause   func()         // sleepAndYield, except in tests
+	onDelay func() // called for each delay of Accept
+	pause   func() // sleepAndYield, except in tests
 
 	active   atomic.Int64 // connections with a request in progress
 	starting atomic.Int64 // connections of the current sample that have yet to send a request
@@ -43,6 +43,18 @@ const (
 	overloadTTL = 2 * time.Second
 )
 
+// PaceAccepts returns a listener that accepts from l slowly during an overload, and calls onDelay
+// for each delay. It sets the server's ConnState hook, and wraps its handler to report the overload
+// in responses. The caller must pass the server and the result to [Serve].
+func PaceAccepts(server *http.Server, l net.Listener, logger *slog.Logger, onDelay func()) net.Listener {
+	paced := &pacedListener{
+		Listener: &backlog.Listener{Listener: l}, logger: logger, onDelay: onDelay, pause: sleepAndYield,
+	}
+	server.ConnState = paced.setState
+	server.Handler = paced.withOverloadHeader(server.Handler)
+	return paced
+}
+
 // sleepAndYield takes acceptInterval, plus the time that a goroutine has to wait for a CPU.
 func sleepAndYield() {
 	time.Sleep(acceptInterval)
@@ -54,7 +66,7 @@ func (l *pacedListener) Accept() (net.Conn, error) {
 		go l.watch()
 	}
 	if l.overloaded() {
-		l.delayed.Add(1)
+		l.onDelay()
 		l.pause()
 	}
 	return l.Listener.Accept()

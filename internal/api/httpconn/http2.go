@@ -1,4 +1,4 @@
-package httpapi
+package httpconn
 
 import (
 	"cmp"
@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"github.com/quipudb/quipu/internal/limit"
-	"github.com/quipudb/quipu/internal/wire"
 )
 
 // This file bounds the memory of HTTP/2, which serves only gRPC. A connection has a fixed reservation. Each stream has
@@ -94,7 +93,7 @@ func (c *conn) removePendingStream() {
 }
 
 // serveStream serves a request of an HTTP/2 connection.
-func (c *conn) serveStream(w http.ResponseWriter, r *http.Request, next http.Handler) {
+func (c *conn) serveStream(w http.ResponseWriter, r *http.Request, next http.Handler, cfg *Config) {
 	defer r.Body.Close() // frees the unread part
 	account, err := c.group.Open(streamBytes(headerSize(r)), c.evict)
 	if err != nil {
@@ -108,13 +107,12 @@ func (c *conn) serveStream(w http.ResponseWriter, r *http.Request, next http.Han
 
 	stream := &conn{Conn: c.Conn, account: account, parent: c}
 	r = r.WithContext(context.WithValue(r.Context(), connKey{}, stream))
-	if !isGRPC(r) {
-		// A gRPC client reports this status as UNIMPLEMENTED.
-		WriteError(w, r, notFound(wire.Stale{}, "HTTP/2 serves only OTLP over gRPC; use HTTP/1.1 for all other requests"))
-		flush(w)
+	if !cfg.IsGRPC(r) {
+		cfg.RejectHTTP2(w, r)
+		Flush(w)
 		return
 	}
-	stream.working()
+	account.Working()
 	next.ServeHTTP(w, r)
 }
 
@@ -130,10 +128,10 @@ func (c *conn) addStreams(n int) {
 	}
 }
 
-// flush sends the body of a response while its stream still has an account, because flow control can delay it.
-func flush(w http.ResponseWriter) {
-	if out, ok := w.(*responseWriter); ok {
-		out.conn.stalled()
+// Flush sends the body of a response while its stream still has an account, because flow control can delay it.
+func Flush(w http.ResponseWriter) {
+	if out, ok := w.(*ResponseWriter); ok {
+		out.account.Stalled()
 	}
 	_ = http.NewResponseController(w).Flush() // fails only if the client has gone
 }

@@ -1,18 +1,13 @@
-package httpapi
+package httpconn
 
 import (
-	"bytes"
 	"context"
 	"crypto/tls"
-	"errors"
-	"fmt"
-	"maps"
 	"net"
 	"net/http"
 	"sync"
 	"sync/atomic"
 
-	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/limit/budget"
 )
@@ -29,26 +24,27 @@ const (
 	headerFactor = 16
 	// keptBytes is the reservation that an idle connection may keep, so that small requests take no lock.
 	keptBytes = 8 << 10
-	// bodyFactor is the memory per byte of a body: the body, the decoded strings and the decoder's buffers.
-	bodyFactor = 4
-	// nameBytes covers an entry of a list: the entry, and its escaped JSON in two buffers.
-	nameBytes = 4 * quipu.MaxNameBytes
 )
 
-// decodedBytes estimates the memory that depends on the number of values in a JSON body: the operations,
-// their results and the response. Values beyond those of a full batch are rejected or skipped.
-func decodedBytes(body []byte) int {
-	const usedValueBytes, skippedValueBytes = 320, 48
-	values := bytes.Count(body, []byte(`"`))/2 + bytes.Count(body, []byte(`{`)) + bytes.Count(body, []byte(`[`))
-	used := min(values, 5*limit.BatchOps)
-	return used*usedValueBytes + (values-used)*skippedValueBytes
+// Config configures [Serve]. Only TLS is optional.
+type Config struct {
+	// Memory is the budget to which connections and requests are charged.
+	Memory *budget.Budget
+	// MaxConnections limits the open connections plus HTTP/2 streams.
+	MaxConnections int
+	// TLS, if not nil, is required of every connection.
+	TLS *tls.Config
+	// IsGRPC reports whether a request is a gRPC call. HTTP/2 serves only those.
+	IsGRPC func(*http.Request) bool
+	// RejectHTTP2 writes the error response to any other HTTP/2 request.
+	RejectHTTP2 http.HandlerFunc
 }
 
-// Serve runs server on l, and charges its connections to memory. It admits up to maxConnections, and
-// requires TLS unless tlsConfig is nil. It wraps the server's handler, and sets its protocols, header limit and hooks.
-func Serve(server *http.Server, l net.Listener, memory *budget.Budget, maxConnections int, tlsConfig *tls.Config) error {
+// Serve runs server on l, and returns the error of [http.Server.Serve]. It wraps the server's
+// handler, and sets its protocols, header limit and hooks.
+func Serve(server *http.Server, l net.Listener, cfg Config) error {
 	enableHTTP2(server)
-	server.Handler = withAccount(server.Handler)
+	server.Handler = withAccount(server.Handler, &cfg)
 	server.DisableGeneralOptionsHandler = true        // withAccount must see every request
 	server.MaxHeaderBytes = limit.HeaderBytes - 4<<10 // net/http allows an extra 4 KiB
 	server.ConnContext = func(ctx context.Context, nc net.Conn) context.Context {
@@ -66,28 +62,31 @@ func Serve(server *http.Server, l net.Listener, memory *budget.Budget, maxConnec
 			unwrapConn(nc).closeAccounts()
 		}
 	}
-	accounted := &listener{Listener: l, group: memory.NewGroup(maxConnections), connBytes: connBytes, bufferBytes: 4 << 10}
-	if tlsConfig == nil {
+	accounted := &listener{
+		Listener: l, group: cfg.Memory.NewGroup(cfg.MaxConnections),
+		connBytes: connBytes, bufferBytes: 4 << 10,
+	}
+	if cfg.TLS == nil {
 		return server.Serve(accounted)
 	}
 	accounted.connBytes += budget.TLSBytes
 	accounted.bufferBytes = limit.HeaderBytes
 	// Browsers and other clients that offer both protocols must get HTTP/1.1, because HTTP/2 serves only gRPC.
-	tlsConfig = tlsConfig.Clone()
+	tlsConfig := cfg.TLS.Clone()
 	tlsConfig.NextProtos = []string{"http/1.1", "h2"}
 	return server.Serve(tls.NewListener(accounted, tlsConfig)) // outermost, because net/http looks for a *tls.Conn
 }
 
 // withAccount prepares the account that next charges.
-func withAccount(next http.Handler) http.Handler {
+func withAccount(next http.Handler, cfg *Config) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		c := connOf(r)
 		if c.http2.Load() {
-			c.serveStream(w, r, next)
+			c.serveStream(w, r, next, cfg)
 			return
 		}
 		c.startRequest(r)
-		defer c.stalled() // net/http now sends the rest of the response and discards the rest of the body
+		defer c.account.Stalled() // net/http now sends the rest of the response and discards the rest of the body
 		next.ServeHTTP(w, r)
 	})
 }
@@ -115,8 +114,7 @@ func (l *listener) Accept() (net.Conn, error) {
 	}
 }
 
-// conn is a connection or an HTTP/2 stream, with an account for one request at a time. Methods that handlers
-// call do nothing on a nil conn, which is the conn of a request that did not come through Serve.
+// conn is a connection or an HTTP/2 stream, with an account for one request at a time.
 type conn struct {
 	net.Conn
 	group       *budget.Group
@@ -214,22 +212,6 @@ func headerSize(r *http.Request) int {
 	return n
 }
 
-func (c *conn) authenticated(owner string) {
-	if c != nil {
-		c.account.Authenticated(owner)
-		c.parent.authenticated("") // its streams can have different owners
-	}
-}
-
-// bodyRead records that n of the bytes read so far were a body, and not the start of the next header.
-func (c *conn) bodyRead(n int) {
-	if c != nil {
-		c.mu.Lock()
-		defer c.mu.Unlock()
-		c.readAhead = max(c.readAhead-n, 0)
-	}
-}
-
 // closeAccounts handles http.StateClosed.
 func (c *conn) closeAccounts() {
 	c.account.Close()
@@ -263,102 +245,3 @@ func (c *conn) finishRequest() {
 		c.Conn.Close()
 	}
 }
-
-// stalled and working record whether the handler waits for the client.
-func (c *conn) stalled() {
-	if c != nil {
-		c.account.Stalled()
-	}
-}
-
-func (c *conn) working() {
-	if c != nil {
-		c.account.Working()
-	}
-}
-
-// reserve adds n bytes to the request's reservation. It may wait. Its error has the outcome "not applied",
-// so handlers must call it before they change anything.
-func (c *conn) reserve(n int) error {
-	if c == nil {
-		return nil
-	}
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	switch err := c.account.Reserve(c.headerBytes*headerFactor + c.extraBytes + n); {
-	case errors.Is(err, budget.ErrTooLarge):
-		return &quipu.Error{Code: quipu.CodeTooLarge, Message: err.Error()}
-	case err != nil:
-		return &quipu.Error{Code: quipu.CodeBusy, Message: err.Error() + "; nothing was applied"}
-	}
-	c.extraBytes += n
-	return nil
-}
-
-// release undoes reserve. The handler must no longer refer to the memory.
-func (c *conn) release() {
-	if c != nil {
-		c.mu.Lock()
-		defer c.mu.Unlock()
-		c.extraBytes = 0
-		c.account.Shrink(max(c.headerBytes*headerFactor, keptBytes))
-	}
-}
-
-// maxDownloads limits the backups, and separately the profiles, in progress. Their memory is not charged to
-// the budget.
-const maxDownloads = 4
-
-// limitDownloads rejects a request while maxDownloads calls to next are in progress. kind is a plural noun
-// for the error message.
-func limitDownloads(kind string, next handlerFunc) handlerFunc {
-	slots := make(chan struct{}, maxDownloads)
-	return func(w http.ResponseWriter, r *http.Request) error {
-		select {
-		case slots <- struct{}{}:
-			defer func() { <-slots }()
-			return next(w, r)
-		default:
-			return &quipu.Error{Code: quipu.CodeBusy, Message: fmt.Sprintf("%d %s are already in progress", maxDownloads, kind)}
-		}
-	}
-}
-
-// oneAtATime serializes the calls to a handler that needs much more memory than its response, such as the
-// metrics handler. Its requests then count as small, and are served even if large requests are not. The
-// response is buffered, so that a slow client does not delay the others.
-func oneAtATime(next http.Handler) handlerFunc {
-	var mu sync.Mutex
-	return func(w http.ResponseWriter, r *http.Request) error {
-		buffer := &bufferedWriter{header: make(http.Header), status: http.StatusOK}
-		err := func() error {
-			// The queue must be evictable, or it could hold the memory that the current request waits for.
-			connOf(r).stalled()
-			mu.Lock()
-			defer mu.Unlock()
-			connOf(r).working()
-			if err := r.Context().Err(); err != nil {
-				return err
-			}
-			next.ServeHTTP(buffer, r)
-			return connOf(r).reserve(buffer.Cap())
-		}()
-		if err != nil {
-			return err
-		}
-		maps.Copy(w.Header(), buffer.header)
-		w.WriteHeader(buffer.status)
-		w.Write(buffer.Bytes())
-		return nil
-	}
-}
-
-// bufferedWriter is an http.ResponseWriter that keeps the response in memory.
-type bufferedWriter struct {
-	bytes.Buffer
-	header http.Header
-	status int
-}
-
-func (w *bufferedWriter) Header() http.Header    { return w.header }
-func (w *bufferedWriter) WriteHeader(status int) { w.status = status }

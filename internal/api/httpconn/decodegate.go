@@ -1,4 +1,4 @@
-package httpapi
+package httpconn
 
 import (
 	"context"
@@ -7,20 +7,20 @@ import (
 	"time"
 
 	"github.com/quipudb/quipu/clients/go/quipu"
-	"github.com/quipudb/quipu/internal/auth"
 	"github.com/quipudb/quipu/internal/store"
 )
 
-// decodeGate limits the number of goroutines that decode large batches, and shares that capacity between
+// DecodeGate limits the number of goroutines that decode large batches, and shares that capacity between
 // tenants in round-robin order. Without it, a small request would wait in the Go scheduler for a 10 ms time
 // slice of every such goroutine, each time that it became runnable.
 //
 // A request first takes one of its tenant's slots, and keeps it until it is decoded. It then takes a shared
-// slot for decodeSlice operations at a time. A tenant thus has at most as many requests waiting for the
+// slot for DecodeSlice operations at a time. A tenant thus has at most as many requests waiting for the
 // shared slots as there are slots. No slot is held during I/O.
-type decodeGate struct {
-	shared  chan struct{}
-	timeout time.Duration // limits the wait for a slot of the tenant
+type DecodeGate struct {
+	shared    chan struct{}
+	timeout   time.Duration
+	mayAccess AccessFunc
 
 	mu      sync.Mutex
 	tenants map[string]*tenantSlots // only tenants with requests at the gate
@@ -28,20 +28,30 @@ type decodeGate struct {
 
 type tenantSlots struct {
 	slots    chan struct{}
-	requests int // guarded by decodeGate.mu
+	requests int // guarded by DecodeGate.mu
 }
 
-// decodeSlice is the number of operations that a request decodes per turn. The first turn needs no slot.
-const decodeSlice = 128
+// DecodeSlice is the number of operations that a request decodes per turn. The first turn needs no slot.
+const DecodeSlice = 128
 
-// newDecodeGate returns a gate that leaves one CPU for all other work.
-func newDecodeGate(timeout time.Duration) *decodeGate {
-	return &decodeGate{shared: make(chan struct{}, max(runtime.GOMAXPROCS(0)-1, 1)), timeout: timeout, tenants: make(map[string]*tenantSlots)}
+// AccessFunc reports whether the caller in ctx may apply an operation of some kind to a tenant.
+type AccessFunc func(ctx context.Context, kind store.Kind, tenant string) bool
+
+// NewDecodeGate returns a gate at which up to slots requests decode at a time. timeout limits a
+// request's wait for a slot of its tenant. The gate is safe for concurrent use.
+func NewDecodeGate(slots int, timeout time.Duration, mayAccess AccessFunc) *DecodeGate {
+	return &DecodeGate{
+		shared: make(chan struct{}, slots), timeout: timeout, mayAccess: mayAccess,
+		tenants: make(map[string]*tenantSlots),
+	}
 }
 
-// decodeTicket is the state of one request at the gate. The caller must call release after decoding.
-type decodeTicket struct {
-	gate    *decodeGate
+// Ticket returns a ticket for one request. It does not wait.
+func (g *DecodeGate) Ticket() DecodeTicket { return DecodeTicket{gate: g} }
+
+// DecodeTicket is the state of one request at the gate. The caller must call Release after decoding.
+type DecodeTicket struct {
+	gate    *DecodeGate
 	tenant  string
 	own     *tenantSlots // nil until the first turn has ended
 	holding bool         // holds a slot of the tenant and a shared slot
@@ -51,10 +61,10 @@ var errDecodeBacklog = &quipu.Error{
 	Code: quipu.CodeBusy, Message: "too many large requests of this tenant are waiting; nothing was applied",
 }
 
-// pace must be called after op, the operation at index i, has been decoded. If the request's turn has
-// ended, it waits for the next turn.
-func (t *decodeTicket) pace(ctx context.Context, i int, op *store.Op) error {
-	if i == 0 || i%decodeSlice != 0 {
+// Pace must be called after op, the operation at index i, has been decoded. If the request's turn has
+// ended, it waits for the next turn. It fails with quipu.CodeBusy after a timeout, or if ctx is done.
+func (t *DecodeTicket) Pace(ctx context.Context, i int, op *store.Op) error {
+	if i == 0 || i%DecodeSlice != 0 {
 		return nil
 	}
 	if ctx.Err() != nil {
@@ -65,7 +75,7 @@ func (t *decodeTicket) pace(ctx context.Context, i int, op *store.Op) error {
 		runtime.Gosched() // the remaining CPU may be busy applying a batch
 	} else {
 		// A caller must not be able to occupy the slots of a tenant that it cannot access.
-		if a := currentAccess(ctx); a == nil || a.Check(auth.RuleFor(op.Kind), op.Tenant) == quipu.CodeOK {
+		if t.gate.mayAccess(ctx, op.Kind, op.Tenant) {
 			t.tenant = op.Tenant
 		}
 		t.own = t.gate.join(t.tenant)
@@ -82,8 +92,8 @@ func (t *decodeTicket) pace(ctx context.Context, i int, op *store.Op) error {
 	return nil
 }
 
-// release returns the ticket's slots. It is idempotent.
-func (t *decodeTicket) release() {
+// Release returns the ticket's slots. It is idempotent.
+func (t *DecodeTicket) Release() {
 	if t.holding {
 		<-t.gate.shared
 		<-t.own.slots
@@ -94,7 +104,7 @@ func (t *decodeTicket) release() {
 	t.own, t.holding = nil, false
 }
 
-func (g *decodeGate) join(tenant string) *tenantSlots {
+func (g *DecodeGate) join(tenant string) *tenantSlots {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	own := g.tenants[tenant]
@@ -106,7 +116,7 @@ func (g *decodeGate) join(tenant string) *tenantSlots {
 	return own
 }
 
-func (g *decodeGate) leave(tenant string) {
+func (g *DecodeGate) leave(tenant string) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	own := g.tenants[tenant]

@@ -1,11 +1,10 @@
-package httpapi
+package httpconn
 
 import (
 	"log/slog"
 	"net"
 	"net/http"
 	"net/http/httptest"
-	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -34,8 +33,9 @@ func TestPacedListener(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				l := &pacedListener{
-					Listener: &backlog.Listener{Listener: eagerListener{}}, logger: slog.New(slog.DiscardHandler), delayed: new(atomic.Uint64),
-					pause: func() { time.Sleep(acceptInterval + c.cpuWait) },
+					Listener: &backlog.Listener{Listener: eagerListener{}}, logger: slog.New(slog.DiscardHandler),
+					onDelay: func() {},
+					pause:   func() { time.Sleep(acceptInterval + c.cpuWait) },
 				}
 				const loadTime = 5 * time.Second
 				for range c.busy {

@@ -1,8 +1,9 @@
-package httpapi
+package httpconn
 
 import (
 	"net/http"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/quipudb/quipu/clients/go/quipu"
@@ -134,21 +135,37 @@ func (l *concurrencyLimiter) recordSuccess(p permit, now time.Time) {
 	}
 }
 
-// withConcurrencyLimit returns a handler that calls next unless the node is overloaded. It needs an authenticated request.
-func (s *Server) withConcurrencyLimit(next handlerFunc) handlerFunc {
-	return func(w http.ResponseWriter, r *http.Request) (err error) {
-		limiter := s.smallRequests
-		if r.ContentLength < 0 || r.ContentLength > largeBodyBytes {
-			limiter = s.largeRequests
-		}
-		client := clientKey{token: currentAccess(r.Context()).MemoryOwner(), tenant: r.PathValue("tenant")}
-		p, ok := limiter.acquire(client, time.Now())
-		if !ok {
-			s.stats.shed.Add(1)
-			background.Sleep(r.Context(), rejectionDelay)
-			return errOverloaded
-		}
-		defer func() { limiter.release(p, time.Now(), r.Context().Err() != nil, err) }()
-		return next(w, r)
+// Limiter limits the requests in progress on an overloaded node. It is safe for concurrent use.
+type Limiter struct {
+	small, large *concurrencyLimiter
+	rejected     atomic.Uint64
+}
+
+// NewLimiter returns a Limiter for requests that time out after deadline.
+func NewLimiter(deadline time.Duration) *Limiter {
+	return &Limiter{
+		small: newConcurrencyLimiter(minSmallLimit, deadline),
+		large: newConcurrencyLimiter(minLargeLimit, deadline),
 	}
 }
+
+// Do calls serve, which handles r, and returns its error. If the node is overloaded, Do instead
+// fails with quipu.CodeBusy after a delay. The names of the token and the tenant identify the
+// client, and may be empty.
+func (l *Limiter) Do(r *http.Request, token, tenant string, serve func() error) (err error) {
+	limiter := l.small
+	if r.ContentLength < 0 || r.ContentLength > largeBodyBytes {
+		limiter = l.large
+	}
+	p, ok := limiter.acquire(clientKey{token: token, tenant: tenant}, time.Now())
+	if !ok {
+		l.rejected.Add(1)
+		background.Sleep(r.Context(), rejectionDelay)
+		return errOverloaded
+	}
+	defer func() { limiter.release(p, time.Now(), r.Context().Err() != nil, err) }()
+	return serve()
+}
+
+// Rejected returns the number of requests that Do has rejected.
+func (l *Limiter) Rejected() uint64 { return l.rejected.Load() }
