@@ -3,6 +3,7 @@ package respapi
 import (
 	"slices"
 
+	"github.com/quipudb/quipu/internal/api/respapi/resp"
 	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/pool"
 	"github.com/quipudb/quipu/internal/reuse"
@@ -151,10 +152,10 @@ func (b *burst) replyBulk(t string) string {
 }
 
 // replyRaw adds a reply that f encodes immediately. The writer starts in RESP2.
-func (b *burst) replyRaw(f func(w *writer)) string {
-	var w writer
+func (b *burst) replyRaw(f func(w *resp.Writer)) string {
+	var w resp.Writer
 	f(&w)
-	b.addReply(reply{render: renderRaw, text: string(w.buf)})
+	b.addReply(reply{render: renderRaw, text: string(w.Bytes())})
 	return ""
 }
 

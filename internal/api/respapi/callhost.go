@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/quipudb/quipu/clients/go/quipu"
+	"github.com/quipudb/quipu/internal/api/respapi/resp"
 	"github.com/quipudb/quipu/internal/store"
 )
 
@@ -14,7 +15,7 @@ import (
 type callHost struct {
 	commands commandTable
 	burst    burst
-	out      writer // the reply to the last command
+	out      resp.Writer // the reply to the last command
 	planner  planner
 	renderer renderer
 	callState
@@ -64,12 +65,13 @@ func (*callHost) mayLimitNames(string) bool { return true }
 // Call implements script.Host.
 func (h *callHost) Call(args [][]byte, resp3 bool) (reply []byte) {
 	h.burst.reset()
-	h.out = writer{buf: h.out.buf[:0], resp3: resp3}
+	h.out.Truncate(0)
+	h.out.SetRESP3(resp3)
 	if errText := h.execute(args); errText != "" {
-		h.out.buf = h.out.buf[:0]
-		h.out.error(errText)
+		h.out.Truncate(0)
+		h.out.Error(errText)
 	}
-	return h.out.buf
+	return h.out.Bytes()
 }
 
 // execute runs one command. It either writes the reply to h.out or returns an error text.

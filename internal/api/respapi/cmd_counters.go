@@ -4,6 +4,7 @@ import (
 	"math"
 
 	"github.com/quipudb/quipu/clients/go/quipu"
+	"github.com/quipudb/quipu/internal/api/respapi/resp"
 	"github.com/quipudb/quipu/internal/store"
 )
 
@@ -23,10 +24,10 @@ func planAdd(p *planner, k []byte, delta int64) string {
 func renderAdds(rd *renderer, r *reply, results []store.Result) {
 	for i := r.first; i < r.first+r.count; i++ {
 		if c := results[i].Code; c != quipu.CodeOK {
-			rd.out.error(rd.failureText(c, r))
+			rd.out.Error(rd.failureText(c, r))
 			continue
 		}
-		rd.out.sum(results[i].Value)
+		writeSum(rd.out, results[i].Value)
 	}
 }
 
@@ -165,15 +166,15 @@ func renderSet(rd *renderer, r *reply, results []store.Result) {
 	get := r.flags&flagGet != 0
 	switch {
 	case get && res.Existed && res.Type != store.TypeCounter && res.Code == quipu.CodePrecondition:
-		rd.out.error(errWrongType)
+		rd.out.Error(errWrongType)
 	case res.Code != quipu.CodeOK && res.Code != quipu.CodePrecondition:
-		rd.out.error(rd.failureText(res.Code, r))
+		rd.out.Error(rd.failureText(res.Code, r))
 	case get && res.Existed:
-		rd.out.bulkDecimal(res.Old)
+		rd.out.BulkDecimal(res.Old)
 	case get || res.Code == quipu.CodePrecondition:
-		rd.out.null()
+		rd.out.Null()
 	default:
-		rd.out.simple("OK")
+		rd.out.Simple("OK")
 	}
 }
 
@@ -353,14 +354,14 @@ func renderIncrEx(rd *renderer, r *reply, results []store.Result) {
 	res := &results[r.first]
 	switch res.Code {
 	case quipu.CodeOK, quipu.CodeOutOfBounds, quipu.CodeOverflow:
-		write := rd.out.double
+		write := (*resp.Writer).Double
 		if rd.burst.sub.Ops[r.first].IntegerOnly {
-			write = rd.out.sum
+			write = writeSum
 		}
-		rd.out.array(2)
-		write(res.Value)
-		write(res.Delta())
+		rd.out.Array(2)
+		write(rd.out, res.Value)
+		write(rd.out, res.Delta())
 	default:
-		rd.out.error(rd.failureText(res.Code, r))
+		rd.out.Error(rd.failureText(res.Code, r))
 	}
 }

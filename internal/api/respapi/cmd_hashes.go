@@ -54,7 +54,7 @@ func planHIncrBy(p *planner, args [][]byte) string {
 
 func renderHIncrBy(rd *renderer, r *reply, results []store.Result) {
 	if results[r.first].Code == quipu.CodeNotInteger {
-		rd.out.error("ERR hash value is not an integer")
+		rd.out.Error("ERR hash value is not an integer")
 		return
 	}
 	renderAdds(rd, r, results)

@@ -68,7 +68,7 @@ func runInfo(_ context.Context, b *barrierContext, args [][]byte) string {
 		text.WriteString("# " + section.title + "\r\n")
 		section.write(b, &text)
 	}
-	b.out.verbatim(text.String())
+	b.out.Verbatim(text.String())
 	return ""
 }
 

@@ -4,6 +4,7 @@ import (
 	"math"
 
 	"github.com/quipudb/quipu/clients/go/quipu"
+	"github.com/quipudb/quipu/internal/api/respapi/resp"
 	"github.com/quipudb/quipu/internal/store"
 )
 
@@ -31,14 +32,14 @@ func renderMSetNX(rd *renderer, r *reply, results []store.Result) {
 		switch res.Code {
 		case quipu.CodeOK, quipu.CodeAborted: // keep looking for an operation that caused a failure
 		case quipu.CodePrecondition:
-			rd.out.int(0)
+			rd.out.Int(0)
 			return
 		default:
-			rd.out.error(rd.failureText(res.Code, r))
+			rd.out.Error(rd.failureText(res.Code, r))
 			return
 		}
 	}
-	rd.out.int(1)
+	rd.out.Int(1)
 }
 
 // typeNames holds the Redis type of each kind of name.
@@ -69,7 +70,7 @@ func planRename(precondition store.PreconditionKind, render renderFunc) planFunc
 
 func renderRename(rd *renderer, r *reply, results []store.Result) {
 	if res := &results[r.first]; res.Code == quipu.CodeOK && !res.Existed {
-		rd.out.error(errNoSuchKey)
+		rd.out.Error(errNoSuchKey)
 		return
 	}
 	renderOK(rd, r, results)
@@ -78,7 +79,7 @@ func renderRename(rd *renderer, r *reply, results []store.Result) {
 func renderRenameNX(rd *renderer, r *reply, results []store.Result) {
 	res := &results[r.first]
 	if (res.Code == quipu.CodeOK || res.Code == quipu.CodePrecondition) && !res.Existed {
-		rd.out.error(errNoSuchKey)
+		rd.out.Error(errNoSuchKey)
 		return
 	}
 	renderApplied(rd, r, results)
@@ -163,18 +164,18 @@ const (
 // planTTL implements TTL and its variants. unitMs is the reply's unit in milliseconds, and absolute is
 // true if the reply is a Unix time rather than a duration.
 func planTTL(unitMs int64, absolute bool) planFunc {
-	return perKey(store.OpStat, nil, renderOne(func(w *writer, res *store.Result) {
+	return perKey(store.OpStat, nil, renderOne(func(w *resp.Writer, res *store.Result) {
 		ms := res.ExpireAt
 		if !absolute {
 			ms = max(ms-res.Now, 1)
 		}
 		switch {
 		case !res.Existed:
-			w.int(ttlNoKey)
+			w.Int(ttlNoKey)
 		case res.ExpireAt == 0:
-			w.int(ttlNoExpiry)
+			w.Int(ttlNoExpiry)
 		default:
-			w.int(ms/unitMs + (ms%unitMs+unitMs/2)/unitMs) // round to nearest without overflowing
+			w.Int(ms/unitMs + (ms%unitMs+unitMs/2)/unitMs) // round to nearest without overflowing
 		}
 	}))
 }

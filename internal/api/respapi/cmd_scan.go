@@ -11,6 +11,7 @@ import (
 
 	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/api/respapi/cursor"
+	"github.com/quipudb/quipu/internal/api/respapi/resp"
 	"github.com/quipudb/quipu/internal/store"
 )
 
@@ -28,7 +29,7 @@ func runDBSize(ctx context.Context, b *barrierContext, _ [][]byte) string {
 	if err != nil {
 		return codeText(store.AsError(err).Code)
 	}
-	b.out.int(n)
+	b.out.Int(n)
 	return ""
 }
 
@@ -38,9 +39,9 @@ func runRandomKey(ctx context.Context, b *barrierContext, _ [][]byte) string {
 	case err != nil:
 		return codeText(store.AsError(err).Code)
 	case ok:
-		b.out.bulk(name)
+		b.out.Bulk(name)
 	default:
-		b.out.null()
+		b.out.Null()
 	}
 	return ""
 }
@@ -49,7 +50,7 @@ func runRandomKey(ctx context.Context, b *barrierContext, _ [][]byte) string {
 type lister struct {
 	source listSource
 	tenant string
-	out    *writer
+	out    *resp.Writer
 
 	cursors  *cursor.Table // nil inside a call, where a scan has only one page
 	deadline time.Duration // of the command, for an error text; a call has none
@@ -101,7 +102,7 @@ const (
 func (f listFormat) width() int { return bits.OnesCount8(uint8(f)) }
 
 // writeFlatHeader starts an array for n entries.
-func (f listFormat) writeFlatHeader(w *writer, n int) { w.array(n * f.width()) }
+func (f listFormat) writeFlatHeader(w *resp.Writer, n int) { w.Array(n * f.width()) }
 
 // replyBytes returns an upper bound on the size of a reply that lists the entries.
 func (f listFormat) replyBytes(entries []store.ListEntry) int {
@@ -115,14 +116,14 @@ func (f listFormat) replyBytes(entries []store.ListEntry) int {
 	return n
 }
 
-func (f listFormat) writeEntries(w *writer, entries []store.ListEntry) {
+func (f listFormat) writeEntries(w *resp.Writer, entries []store.ListEntry) {
 	for i := range entries {
 		e := &entries[i]
 		if f&listNames != 0 {
-			w.bulk(e.Name)
+			w.Bulk(e.Name)
 		}
 		if f&listValues != 0 {
-			w.bulkDecimal(e.Value)
+			w.BulkDecimal(e.Value)
 		}
 	}
 }
@@ -133,12 +134,12 @@ func runKeys(ctx context.Context, l *lister, args [][]byte) string {
 		return errText
 	}
 	req := store.ListRequest{Prefix: literalPrefix(pattern)}
-	return l.writeMatches(ctx, req, pattern, listNames, (*writer).array)
+	return l.writeMatches(ctx, req, pattern, listNames, (*resp.Writer).Array)
 }
 
 // runList implements a command such as SMEMBERS or HGETALL, which lists a whole key of the given
 // kind. writeHeader starts the reply, given the number of entries.
-func runList(kind store.NameType, format listFormat, writeHeader func(*writer, int)) listFunc {
+func runList(kind store.NameType, format listFormat, writeHeader func(*resp.Writer, int)) listFunc {
 	return func(ctx context.Context, l *lister, args [][]byte) string {
 		req, errText := l.parseListedKey(ctx, args[1], kind)
 		if errText != "" {
@@ -152,14 +153,14 @@ func runList(kind store.NameType, format listFormat, writeHeader func(*writer, i
 // given the number of entries.
 func (l *lister) writeMatches(
 	ctx context.Context, req store.ListRequest, pattern string, format listFormat,
-	writeHeader func(*writer, int),
+	writeHeader func(*resp.Writer, int),
 ) string {
 	req.Tenant, req.Limit = l.tenant, maxPageSize
 	fetchBytes := pageBytes(req.Limit) + len(req.Prefix)
 	if err := l.source.growReply(0, fetchBytes); err != nil {
 		return memoryErrorText(err)
 	}
-	start, count := len(l.out.buf), 0
+	start, count := l.out.Len(), 0
 	for more := true; more; {
 		page, err := l.fetchMatches(ctx, req, pattern)
 		switch {
@@ -178,11 +179,7 @@ func (l *lister) writeMatches(
 		format.writeEntries(l.out, page.Entries)
 		more, req.After = page.More, page.After
 	}
-	// The count is known only now, so move the header in front of the entries.
-	end := len(l.out.buf)
-	writeHeader(l.out, count)
-	header := slices.Clone(l.out.buf[end:])
-	l.out.buf = slices.Insert(l.out.buf[:end], start, header...)
+	l.out.InsertHeader(start, count, writeHeader) // the count is known only now
 	return ""
 }
 
@@ -281,7 +278,7 @@ func (l *lister) scan(
 	if unsupportedType {
 		// No key has this type, so reply with the final cursor and no keys.
 		l.writeScanHeader(0)
-		l.out.array(0)
+		l.out.Array(0)
 		return ""
 	}
 
@@ -307,6 +304,6 @@ func (l *lister) scan(
 
 // writeScanHeader starts the reply for one page. An array of entries must follow.
 func (l *lister) writeScanHeader(next uint64) {
-	l.out.array(2)
-	l.out.bulk(strconv.FormatUint(next, 10))
+	l.out.Array(2)
+	l.out.Bulk(strconv.FormatUint(next, 10))
 }

@@ -5,12 +5,11 @@ import (
 	"encoding/binary"
 	"encoding/hex"
 	"fmt"
-	"strconv"
-	"strings"
 
 	"github.com/cespare/xxhash/v2"
 
 	"github.com/quipudb/quipu/clients/go/quipu"
+	"github.com/quipudb/quipu/internal/api/respapi/resp"
 	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/store"
 )
@@ -201,10 +200,10 @@ func planScript(d *dispatcher, args [][]byte) string {
 	case sub == "kill" && len(args) == 2:
 		return "NOTBUSY No scripts in execution right now."
 	case sub == "help" && len(args) == 2:
-		return d.burst.replyRaw(func(w *writer) {
-			w.array(len(scriptHelp))
+		return d.burst.replyRaw(func(w *resp.Writer) {
+			w.Array(len(scriptHelp))
 			for _, line := range scriptHelp {
-				w.simple(line)
+				w.Simple(line)
 			}
 		})
 	case sub == "load", sub == "exists", sub == "kill", sub == "help":
@@ -275,81 +274,24 @@ func renderCall(rd *renderer, r *reply, results []store.Result) {
 	switch code := results[r.first].Code; code {
 	case quipu.CodeOK, quipu.CodeAborted:
 	case quipu.CodeBusy, store.CodeDeferred:
-		rd.out.error(errCallBusy)
+		rd.out.Error(errCallBusy)
 		return
 	case quipu.CodeTooLarge:
-		rd.out.error(errEffectsTooLarge)
+		rd.out.Error(errEffectsTooLarge)
 		return
 	default:
-		rd.out.error(rd.failureText(code, r))
+		rd.out.Error(rd.failureText(code, r))
 		return
 	}
 	result := &rd.burst.sub.Results[r.first]
 	text := result.Reply
 	result.Reply = "" // only the copy is accounted for
-	start := len(rd.out.buf)
+	start := rd.out.Len()
 	switch {
 	case len(text) > smallReplyBytes && !rd.reserveForReply(len(text)):
-		rd.out.error("UNKNOWN the node has no memory for the reply; the command may have been applied")
-	case !rd.out.copyReply(text):
-		rd.out.buf = rd.out.buf[:start]
-		rd.out.error("UNKNOWN the reply is missing or malformed; the command may have been applied")
-	}
-}
-
-// copyReply writes one complete RESP3 reply in the writer's protocol, and counts the errors in it.
-// It returns false if the reply is malformed, and may then have written a part of it.
-func (w *writer) copyReply(rest string) bool {
-	for pending := 1; pending > 0; pending-- {
-		end := strings.Index(rest, "\r\n")
-		if end < 1 {
-			return false
-		}
-		kind, text := rest[0], rest[1:end]
-		size, n := end+2, 0
-		if strings.IndexByte("$=*~%", kind) >= 0 {
-			var err error
-			if n, err = strconv.Atoi(text); err != nil || n < 0 || n > len(rest) {
-				return false
-			}
-		}
-		switch kind {
-		case '$', '=':
-			size += n + 2
-			if size > len(rest) {
-				return false
-			}
-			text = rest[end+2 : size-2]
-		case '*', '~':
-			pending += n
-		case '%':
-			pending += 2 * n
-		case '-':
-			w.countError()
-		}
-		w.copyElement(rest[:size], text, n)
-		rest = rest[size:]
-	}
-	return rest == ""
-}
-
-// copyElement writes a RESP3 scalar or header in the writer's protocol. text is its content, and n
-// is its length.
-func (w *writer) copyElement(encoded, text string, n int) {
-	switch kind := encoded[0]; {
-	case w.resp3, kind == ':', kind == '$', kind == '*', kind == '+', kind == '-':
-		w.buf = append(w.buf, encoded...)
-	case kind == '_':
-		w.null()
-	case kind == '#':
-		w.oneIf(text == "t")
-	case kind == '~':
-		w.set(n)
-	case kind == '%':
-		w.dict(n)
-	case kind == '=':
-		w.bulk(text[min(len("txt:"), n):])
-	default: // a double or a big number
-		w.bulk(text)
+		rd.out.Error("UNKNOWN the node has no memory for the reply; the command may have been applied")
+	case !rd.out.CopyReply(text):
+		rd.out.Truncate(start)
+		rd.out.Error("UNKNOWN the reply is missing or malformed; the command may have been applied")
 	}
 }

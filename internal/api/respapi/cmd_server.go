@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/quipudb/quipu/clients/go/quipu"
+	"github.com/quipudb/quipu/internal/api/respapi/resp"
 	"github.com/quipudb/quipu/internal/auth"
 	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/store"
@@ -85,27 +86,27 @@ func planHello(d *dispatcher, args [][]byte) string {
 	d.burst.addReply(reply{render: func(rd *renderer, _ *reply, _ []store.Result) {
 		w := rd.out
 		if hasVersion {
-			w.resp3 = resp3
+			w.SetRESP3(resp3)
 		}
 		proto := int64(2)
-		if w.resp3 {
+		if w.RESP3() {
 			proto = 3
 		}
-		w.dict(7)
-		w.bulk("server")
-		w.bulk("redis")
-		w.bulk("version")
-		w.bulk(redisVersion)
-		w.bulk("proto")
-		w.int(proto)
-		w.bulk("id")
-		w.int(d.client.id)
-		w.bulk("mode")
-		w.bulk("standalone")
-		w.bulk("role")
-		w.bulk("master")
-		w.bulk("modules")
-		w.array(0)
+		w.Map(7)
+		w.Bulk("server")
+		w.Bulk("redis")
+		w.Bulk("version")
+		w.Bulk(redisVersion)
+		w.Bulk("proto")
+		w.Int(proto)
+		w.Bulk("id")
+		w.Int(d.client.id)
+		w.Bulk("mode")
+		w.Bulk("standalone")
+		w.Bulk("role")
+		w.Bulk("master")
+		w.Bulk("modules")
+		w.Array(0)
 	}})
 	return ""
 }
@@ -157,8 +158,8 @@ func planReset(d *dispatcher, _ [][]byte) string {
 	d.client.settings = defaultSettings()
 	d.client.caller.Logout()
 	d.burst.addReply(reply{render: func(rd *renderer, _ *reply, _ []store.Result) {
-		rd.out.resp3 = false
-		rd.out.simple("RESET")
+		rd.out.SetRESP3(false)
+		rd.out.Simple("RESET")
 	}})
 	return ""
 }
@@ -176,25 +177,25 @@ func planReadOnly(stale bool) controlFunc {
 // so that the age is never understated.
 func planAge(d *dispatcher, _ [][]byte) string {
 	_, age := d.server.cfg.Backend.Stale()
-	return d.burst.replyRaw(func(w *writer) { w.int((age + time.Millisecond - 1).Milliseconds()) })
+	return d.burst.replyRaw(func(w *resp.Writer) { w.Int((age + time.Millisecond - 1).Milliseconds()) })
 }
 
 func planTime(p *planner, _ [][]byte) string {
 	now := p.env.now()
-	return p.burst.replyRaw(func(w *writer) {
-		w.array(2)
-		w.bulk(strconv.FormatInt(now.Unix(), 10))
-		w.bulk(strconv.Itoa(now.Nanosecond() / 1000))
+	return p.burst.replyRaw(func(w *resp.Writer) {
+		w.Array(2)
+		w.Bulk(strconv.FormatInt(now.Unix(), 10))
+		w.Bulk(strconv.Itoa(now.Nanosecond() / 1000))
 	})
 }
 
 func planClient(d *dispatcher, args [][]byte) string {
 	switch sub := lowerKeyword(args[1]); {
 	case sub == "id" && len(args) == 2:
-		return d.burst.replyRaw(func(w *writer) { w.int(d.client.id) })
+		return d.burst.replyRaw(func(w *resp.Writer) { w.Int(d.client.id) })
 	case sub == "getname" && len(args) == 2:
 		if d.client.name == "" {
-			d.burst.addReply(reply{render: func(rd *renderer, _ *reply, _ []store.Result) { rd.out.null() }})
+			d.burst.addReply(reply{render: func(rd *renderer, _ *reply, _ []store.Result) { rd.out.Null() }})
 			return ""
 		}
 		return d.burst.replyBulk(d.client.name)
@@ -236,10 +237,10 @@ func replyClientInfo(b *burst, c *client) string {
 	text := fmt.Sprintf("id=%d addr=%s name=%s age=%d idle=0 flags=N db=%d tenant=%s",
 		c.id, c.addr, c.name, time.Since(c.opened)/time.Second, c.selectedDatabase(), c.db.tenant)
 	b.addReply(reply{text: text, render: func(rd *renderer, r *reply, _ []store.Result) {
-		if rd.out.resp3 { // known only now, because the burst may contain HELLO
-			rd.out.verbatim(r.text + " resp=3\n")
+		if rd.out.RESP3() { // known only now, because the burst may contain HELLO
+			rd.out.Verbatim(r.text + " resp=3\n")
 		} else {
-			rd.out.verbatim(r.text + " resp=2\n")
+			rd.out.Verbatim(r.text + " resp=2\n")
 		}
 	}})
 	return ""
@@ -278,12 +279,12 @@ func runConfig(_ context.Context, b *barrierContext, args [][]byte) string {
 	default:
 		return unknownSubcommand("CONFIG", args[1])
 	}
-	b.out.simple("OK")
+	b.out.Simple("OK")
 	return ""
 }
 
 // writeConfig writes the parameters that match any of the patterns.
-func writeConfig(w *writer, params map[string]string, patterns [][]byte) string {
+func writeConfig(w *resp.Writer, params map[string]string, patterns [][]byte) string {
 	if len(patterns) > limit.ConfigPatterns {
 		return fmt.Sprintf("ERR CONFIG GET has %d patterns, and the limit is %d", len(patterns), limit.ConfigPatterns)
 	}
@@ -300,10 +301,10 @@ func writeConfig(w *writer, params map[string]string, patterns [][]byte) string 
 			}
 		}
 	}
-	w.dict(len(matches))
+	w.Map(len(matches))
 	for name, value := range matches {
-		w.bulk(name)
-		w.bulk(value)
+		w.Bulk(name)
+		w.Bulk(value)
 	}
 	return ""
 }
@@ -311,7 +312,7 @@ func writeConfig(w *writer, params map[string]string, patterns [][]byte) string 
 // planLatency replies like a Redis server whose latency monitor is disabled.
 func planLatency(p *planner, args [][]byte) string {
 	if lowerKeyword(args[1]) == "latest" && len(args) == 2 {
-		return p.burst.replyRaw(func(w *writer) { w.array(0) })
+		return p.burst.replyRaw(func(w *resp.Writer) { w.Array(0) })
 	}
 	return unknownSubcommand("LATENCY", args[1])
 }
@@ -320,9 +321,9 @@ func planLatency(p *planner, args [][]byte) string {
 func planSlowLog(p *planner, args [][]byte) string {
 	switch sub := lowerKeyword(args[1]); {
 	case sub == "len" && len(args) == 2:
-		return p.burst.replyRaw(func(w *writer) { w.int(0) })
+		return p.burst.replyRaw(func(w *resp.Writer) { w.Int(0) })
 	case sub == "get" && len(args) <= 3:
-		return p.burst.replyRaw(func(w *writer) { w.array(0) })
+		return p.burst.replyRaw(func(w *resp.Writer) { w.Array(0) })
 	}
 	return unknownSubcommand("SLOWLOG", args[1])
 }
@@ -337,7 +338,7 @@ func planFunction(p *planner, args [][]byte) string {
 func runCommand(_ context.Context, b *barrierContext, args [][]byte) string {
 	table, w := b.server.commands, b.out
 	if len(args) == 1 {
-		w.array(len(table))
+		w.Array(len(table))
 		for _, n := range table.names() {
 			table[n].writeInfo(w)
 		}
@@ -345,23 +346,23 @@ func runCommand(_ context.Context, b *barrierContext, args [][]byte) string {
 	}
 	switch lowerKeyword(args[1]) {
 	case "count":
-		w.int(int64(len(table)))
+		w.Int(int64(len(table)))
 	case "list":
-		w.array(len(table))
+		w.Array(len(table))
 		for _, n := range table.names() {
-			w.bulk(n)
+			w.Bulk(n)
 		}
 	case "info":
-		w.array(len(args) - 2)
+		w.Array(len(args) - 2)
 		for _, a := range args[2:] {
 			if c := table.lookup(a); c != nil {
 				c.writeInfo(w)
 			} else {
-				w.nullArray()
+				w.NullArray()
 			}
 		}
 	case "docs":
-		w.dict(0)
+		w.Map(0)
 	default:
 		return unknownSubcommand("COMMAND", args[1])
 	}
@@ -369,22 +370,22 @@ func runCommand(_ context.Context, b *barrierContext, args [][]byte) string {
 }
 
 // writeInfo writes c's element of the COMMAND reply: its name, arity, flags and key positions.
-func (c *command) writeInfo(w *writer) {
-	w.array(6)
-	w.bulk(c.name)
-	w.int(int64(c.arity))
+func (c *command) writeInfo(w *resp.Writer) {
+	w.Array(6)
+	w.Bulk(c.name)
+	w.Int(int64(c.arity))
 	if c.flags&cmdScript != 0 {
-		w.set(2)
-		w.simple("movablekeys")
+		w.Set(2)
+		w.Simple("movablekeys")
 	} else {
-		w.set(1)
+		w.Set(1)
 	}
 	if c.flags&cmdWrite != 0 {
-		w.simple("write")
+		w.Simple("write")
 	} else {
-		w.simple("readonly")
+		w.Simple("readonly")
 	}
-	w.int(int64(c.keys.first))
-	w.int(int64(c.keys.last))
-	w.int(int64(c.keys.step))
+	w.Int(int64(c.keys.first))
+	w.Int(int64(c.keys.last))
+	w.Int(int64(c.keys.step))
 }

@@ -188,15 +188,15 @@ func renderExec(rd *renderer, r *reply, results []store.Result) {
 		switch c := results[r.first].Code; c {
 		case quipu.CodeOK:
 		case quipu.CodePrecondition:
-			rd.out.nullArray()
+			rd.out.NullArray()
 			return
 		default:
-			rd.out.error(rd.failureText(c, r))
+			rd.out.Error(rd.failureText(c, r))
 			return
 		}
 	}
 	if r.flags&flagCall == 0 {
-		rd.out.array(r.count)
+		rd.out.Array(r.count)
 	}
 	rd.renderNested(r, results)
 }
@@ -235,7 +235,7 @@ func runWatch(ctx context.Context, b *barrierContext, args [][]byte) string {
 		}
 		b.client.watch(w)
 	}
-	b.out.simple("OK")
+	b.out.Simple("OK")
 	return ""
 }
 
@@ -334,7 +334,7 @@ func renderReplayed(rd *renderer, r *reply, results []store.Result) {
 			return
 		}
 	}
-	rd.out.array(2)
-	rd.out.oneIf(replayed)
+	rd.out.Array(2)
+	rd.out.OneIf(replayed)
 	rd.renderNested(r, results)
 }

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/quipudb/quipu/internal/api/respapi/resp"
 	"github.com/quipudb/quipu/internal/auth"
 	"github.com/quipudb/quipu/internal/store"
 )
@@ -41,7 +42,7 @@ type runFunc func(ctx context.Context, b *barrierContext, args [][]byte) string
 type barrierContext struct {
 	server *Server
 	client *client
-	out    *writer
+	out    *resp.Writer
 }
 
 // reader returns the reader for the client's consistency level.
@@ -143,7 +144,7 @@ func newCommandTable() commandTable {
 		read("scard", 2, oneKey, perKey(store.OpCount, nil, renderCount)),
 		read("sismember", 3, oneKey, perMember(store.OpHasItem, renderMembersFound)),
 		read("smismember", -3, oneKey, perMember(store.OpHasItem, renderSMIsMember)),
-		list("smembers", 2, runList(store.TypeSet, listNames, (*writer).set)),
+		list("smembers", 2, runList(store.TypeSet, listNames, (*resp.Writer).Set)),
 		list("sscan", -3, runScanKey(store.TypeSet, listNames)),
 		write("hset", -4, oneKey, planHSet(nil, renderMembersAdded)),
 		write("hmset", -4, oneKey, planHSet(nil, renderOK)),
@@ -156,9 +157,9 @@ func newCommandTable() commandTable {
 		read("hexists", 3, oneKey, perMember(store.OpGetField, renderMembersFound)),
 		read("hstrlen", 3, oneKey, perMember(store.OpGetField, renderHStrLen)),
 		read("hlen", 2, oneKey, perKey(store.OpStat, onlyHash, renderCount)),
-		list("hgetall", 2, runList(store.TypeHash, listNames|listValues, (*writer).dict)),
-		list("hkeys", 2, runList(store.TypeHash, listNames, (*writer).array)),
-		list("hvals", 2, runList(store.TypeHash, listValues, (*writer).array)),
+		list("hgetall", 2, runList(store.TypeHash, listNames|listValues, (*resp.Writer).Map)),
+		list("hkeys", 2, runList(store.TypeHash, listNames, (*resp.Writer).Array)),
+		list("hvals", 2, runList(store.TypeHash, listValues, (*resp.Writer).Array)),
 		list("hscan", -3, runScanKey(store.TypeHash, listNames|listValues)),
 		{name: "scan", arity: -2, rule: auth.TenantRead, flags: cmdRead, list: runScan},
 		{name: "keys", arity: 2, rule: auth.TenantRead, flags: cmdRead, list: runKeys},

@@ -8,6 +8,7 @@ import (
 	"sync"
 	"unsafe"
 
+	"github.com/quipudb/quipu/internal/api/respapi/resp"
 	"github.com/quipudb/quipu/internal/api/respapi/script"
 	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/reuse"
@@ -46,7 +47,8 @@ func (e *Evaluator) Evaluate(dst []byte, tenant string, call *store.Call, tx sto
 	}()
 	ev := e.evaluations.Get().(*evaluation)
 	ev.host.begin(tx, tenant, call.Names)
-	ev.reply = writer{buf: dst, resp3: true}
+	ev.reply.Reset(dst)
+	ev.reply.SetRESP3(true)
 
 	commit, errText := ev.run(call.Input)
 	switch {
@@ -55,16 +57,16 @@ func (e *Evaluator) Evaluate(dst []byte, tenant string, call *store.Call, tx sto
 		errText = readOnlyNode.errorText()
 	case ev.host.listings.failed:
 		errText = "ERR " + errListingLimit.Error()
-	case len(ev.reply.buf)-len(dst) > limit.EffectsBytes:
+	case ev.reply.Len()-len(dst) > limit.EffectsBytes:
 		errText = errEffectsTooLarge
 	}
 	if errText != "" {
 		commit = false
-		ev.reply.buf = dst
-		ev.reply.error(errText)
+		ev.reply.Reset(dst)
+		ev.reply.Error(errText)
 	}
 
-	reply = ev.reply.buf
+	reply = ev.reply.Bytes()
 	ev.release()
 	e.evaluations.Put(ev)
 	return reply, commit
@@ -80,7 +82,7 @@ type evaluation struct {
 	cache *scriptCache
 	vm    *script.VM
 	host  *callHost
-	reply writer
+	reply resp.Writer
 	args  [][]byte // of the procedure
 	argv  []string
 }
@@ -88,7 +90,7 @@ type evaluation struct {
 // release drops the references to the current call.
 func (ev *evaluation) release() {
 	ev.host.release()
-	ev.reply.buf = nil
+	ev.reply.Reset(nil)
 	ev.args = reuse.Reset(ev.args)
 	ev.argv = reuse.Reset(ev.argv)
 }
@@ -115,20 +117,20 @@ func (ev *evaluation) run(input string) (commit bool, errText string) {
 		if proc == procEval {
 			return ev.runScript(s, args[1:]), ""
 		}
-		ev.reply.bulk(s.SHA)
+		ev.reply.Bulk(s.SHA)
 	case procEvalSHA:
 		if s := ev.cache.get(tenant, parseDigest(args[0])); s != nil {
 			return ev.runScript(s, args[1:]), ""
 		}
 		return false, errNoScript
 	case procExists:
-		ev.reply.array(len(args))
+		ev.reply.Array(len(args))
 		for _, a := range args {
-			ev.reply.oneIf(ev.cache.get(tenant, parseDigest(a)) != nil)
+			ev.reply.OneIf(ev.cache.get(tenant, parseDigest(a)) != nil)
 		}
 	case procFlush:
 		ev.cache.flush(tenant)
-		ev.reply.simple("OK")
+		ev.reply.Simple("OK")
 	case procTransaction:
 		return true, ev.runTransaction(args)
 	default:
@@ -158,10 +160,10 @@ func (ev *evaluation) runScript(s *script.Script, args [][]byte) (commit bool) {
 	for _, a := range args {
 		ev.argv = append(ev.argv, unsafeString(a))
 	}
-	var outcome script.Outcome
-	ev.reply.buf, outcome = ev.vm.Run(ev.reply.buf, &script.Request{
+	reply, outcome := ev.vm.Run(ev.reply.Bytes(), &script.Request{
 		Script: s, Keys: ev.host.keys, Args: ev.argv, Host: ev.host, Seed: rand.Uint64(),
 	})
+	ev.reply.Reset(reply)
 	if outcome.Panic != "" {
 		panic(outcome.Panic)
 	}
@@ -170,13 +172,13 @@ func (ev *evaluation) runScript(s *script.Script, args [][]byte) (commit bool) {
 
 // runTransaction executes encoded commands, and writes the array of their replies.
 func (ev *evaluation) runTransaction(commands [][]byte) (errText string) {
-	ev.reply.array(len(commands))
+	ev.reply.Array(len(commands))
 	for _, command := range commands {
 		args, ok := parseArgs(nil, command)
 		if !ok || len(args) == 0 {
 			return errUnknownCall
 		}
-		ev.reply.buf = append(ev.reply.buf, ev.host.Call(args, true /* resp3 */)...)
+		ev.reply.Raw(unsafeString(ev.host.Call(args, true /* resp3 */)))
 	}
 	return ""
 }

@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"github.com/quipudb/quipu/clients/go/quipu"
+	"github.com/quipudb/quipu/internal/api/respapi/resp"
 	"github.com/quipudb/quipu/internal/pool"
 	"github.com/quipudb/quipu/internal/store"
 )
@@ -51,11 +52,12 @@ func TestFractions(t *testing.T) {
 }
 
 func TestIntegerRepliesDoNotAllocate(t *testing.T) {
-	w := writer{buf: make([]byte, 0, 64)}
+	w := new(resp.Writer)
+	w.Reset(make([]byte, 0, 64))
 	if n := testing.AllocsPerRun(10, func() {
-		w.buf = w.buf[:0]
-		w.bulkDecimal(quipu.Int(1 << 62))
-		w.sum(quipu.Int(1 << 62))
+		w.Truncate(0)
+		w.BulkDecimal(quipu.Int(1 << 62))
+		writeSum(w, quipu.Int(1<<62))
 	}); n != 0 {
 		t.Errorf("got %v allocations, want 0", n)
 	}

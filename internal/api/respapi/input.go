@@ -3,6 +3,7 @@ package respapi
 import (
 	"unsafe"
 
+	"github.com/quipudb/quipu/internal/api/respapi/resp"
 	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/reuse"
 )
@@ -20,7 +21,7 @@ type input struct {
 	buf    []byte
 	start  int  // offset of the first unprocessed byte of buf
 	filled bool // the last read filled its space
-	parser parser
+	parser resp.Parser
 	args   [][]byte // of the last command parsed
 }
 
@@ -39,8 +40,7 @@ func (in *input) unprocessed() []byte { return in.buf[in.start:] }
 // peek parses the next command without consuming it, and returns its size in bytes. The arguments
 // are valid until the next call to peek or releaseArgs.
 func (in *input) peek(authenticated bool) (args [][]byte, size int, err error) {
-	in.parser.unauthenticated = !authenticated
-	in.args, size, err = in.parser.parse(in.unprocessed(), reuse.Reset(in.args))
+	in.args, size, err = in.parser.Parse(in.unprocessed(), reuse.Reset(in.args), authenticated)
 	return in.args, size, err
 }
 
@@ -49,15 +49,13 @@ func (in *input) consume(n int) { in.start += n }
 // unread makes the last n consumed bytes unprocessed again.
 func (in *input) unread(n int) {
 	in.start -= n
-	in.parser = parser{}
+	in.parser = resp.Parser{}
 }
 
 // releaseArgs forgets the last command, and releases slices that a large command has grown.
 func (in *input) releaseArgs() {
 	in.args = reuse.Reset(in.args)
-	if in.parser.pos == 0 { // otherwise the parser is in the middle of a command
-		in.parser.args = reuse.Reset(in.parser.args)
-	}
+	in.parser.Trim(reuse.MaxLen)
 }
 
 // compact moves the unprocessed bytes to the front of the buffer.
@@ -101,9 +99,7 @@ func (in *input) extend(n int) {
 // trim frees the memory that the unprocessed bytes do not need.
 func (in *input) trim() {
 	in.args = nil
-	if in.parser.pos == 0 {
-		in.parser.args = nil
-	}
+	in.parser.Trim(0)
 	if size := max(2*len(in.unprocessed()), initialReadBytes); cap(in.buf) > 2*size {
 		in.resize(size)
 	}
@@ -111,5 +107,5 @@ func (in *input) trim() {
 
 // footprint returns the size of the buffers in bytes.
 func (in *input) footprint() int {
-	return cap(in.buf) + sliceBytes(in.args) + sliceBytes(in.parser.args)
+	return cap(in.buf) + sliceBytes(in.args) + in.parser.Footprint()
 }

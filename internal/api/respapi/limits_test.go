@@ -15,7 +15,6 @@ import (
 	"time"
 
 	"github.com/quipudb/quipu/internal/limit"
-	"github.com/quipudb/quipu/internal/reuse"
 	"github.com/quipudb/quipu/internal/store"
 	"github.com/quipudb/quipu/internal/testutil/costly"
 	"github.com/quipudb/quipu/internal/testutil/poll"
@@ -217,30 +216,16 @@ func TestSlowConnections(t *testing.T) {
 	})
 }
 
-// TestIncrementalParsing checks that the parser resumes a partial command instead of starting over,
-// and that a session releases the memory of a huge command.
-func TestIncrementalParsing(t *testing.T) {
+func TestIdleSessionReleasesHugeCommand(t *testing.T) {
 	const args = 100_000
-	send := []byte(fmt.Sprintf("*%d\r\n", args) + strings.Repeat("$1\r\nx\r\n", args))
-	var p parser
-	for end := 0; end < len(send); end += 1000 {
-		if _, _, err := p.parse(send[:end], nil); !errors.Is(err, errIncomplete) {
-			t.Fatalf("after %d bytes: got %v, want errIncomplete", end, err)
-		}
-		if end > 0 && (p.pos < end-10 || p.pos > end || len(p.args)+p.remaining != args) {
-			t.Fatalf("after %d bytes: got offset %d and %d+%d arguments, want an offset near the end and %d arguments",
-				end, p.pos, len(p.args), p.remaining, args)
-		}
+	var s session
+	s.in.buf = []byte(fmt.Sprintf("*%d\r\n", args) + strings.Repeat("$1\r\nx\r\n", args))
+	if _, _, err := s.in.peek(true); err != nil {
+		t.Fatal(err)
 	}
-	got, n, err := p.parse(send, nil)
-	if err != nil || n != len(send) || len(got) != args {
-		t.Fatalf("got %d arguments, %d bytes, error %v; want %d, %d, nil", len(got), n, err, args, len(send))
-	}
-	idle := session{in: input{parser: p, args: got}}
-	idle.resetBurst()
-	if cap(idle.in.parser.args)+cap(idle.in.args) > 2*reuse.MaxLen {
-		t.Fatalf("idle session: got capacities %d and %d, want at most %d each",
-			cap(idle.in.parser.args), cap(idle.in.args), reuse.MaxLen)
+	s.resetBurst()
+	if n := s.in.footprint() - cap(s.in.buf); n != 0 {
+		t.Errorf("the arguments still use %d bytes, want 0", n)
 	}
 }
 

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 
+	"github.com/quipudb/quipu/internal/api/respapi/resp"
 	"github.com/quipudb/quipu/internal/api/respapi/script"
 	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/limit/budget"
@@ -23,7 +24,7 @@ type listSource interface {
 // storeSource is the listSource of a connection. The memory budget limits its listings.
 type storeSource struct {
 	reader    store.Reader
-	out       *writer
+	out       *resp.Writer
 	account   *budget.Account
 	heldBytes int // the connection's memory, excluding out
 }
@@ -38,14 +39,14 @@ func (s *storeSource) list(ctx context.Context, req store.ListRequest, _ string)
 
 func (s *storeSource) growReply(n, extra int) error {
 	size := 0
-	if len(s.out.buf)+n > cap(s.out.buf) {
-		size = max(len(s.out.buf)+n, cap(s.out.buf)+cap(s.out.buf)/2)
+	if s.out.Len()+n > s.out.Cap() {
+		size = max(s.out.Len()+n, s.out.Cap()+s.out.Cap()/2)
 	}
-	if err := s.account.Reserve(s.heldBytes + cap(s.out.buf) + size + extra); err != nil {
+	if err := s.account.Reserve(s.heldBytes + s.out.Cap() + size + extra); err != nil {
 		return err
 	}
 	if size > 0 {
-		s.out.buf = append(make([]byte, 0, size), s.out.buf...)
+		s.out.Reset(append(make([]byte, 0, size), s.out.Bytes()...))
 	}
 	return nil
 }
@@ -54,7 +55,7 @@ func (s *storeSource) growReply(n, extra int) error {
 // listings together.
 type txSource struct {
 	tx    store.Tx
-	out   *writer
+	out   *resp.Writer
 	steps int // limited to script.MaxSteps, separately from the script's own steps
 	// failed is set once a listing exceeds a limit. The call then fails, even if a script catches
 	// the error.
@@ -75,7 +76,7 @@ func (s *txSource) read(_ context.Context, ops []store.Op, results []store.Resul
 }
 
 func (s *txSource) list(_ context.Context, req store.ListRequest, pattern string) (store.ListPage, error) {
-	if s.failed || len(s.out.buf) > limit.EffectsBytes {
+	if s.failed || s.out.Len() > limit.EffectsBytes {
 		s.failed = true
 		return store.ListPage{}, errListingLimit
 	}

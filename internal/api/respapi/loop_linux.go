@@ -12,6 +12,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/quipudb/quipu/internal/api/respapi/resp"
 	"github.com/quipudb/quipu/internal/limit/budget"
 	"github.com/quipudb/quipu/internal/pool"
 	"github.com/quipudb/quipu/internal/reuse"
@@ -642,7 +643,7 @@ func (c *loopConn) advance() {
 		case c.barrier != nil:
 			c.startBarrier()
 		case c.parseErr != nil:
-			c.out.error("ERR " + c.parseErr.Error())
+			c.out.Error("ERR " + c.parseErr.Error())
 			c.parseErr = nil
 			c.client.closing = true
 		case c.client.closing:
@@ -679,7 +680,7 @@ func (c *loopConn) advance() {
 func (c *loopConn) startBurst() bool {
 	n, barrier, args, err := c.planBurst()
 	if errors.Is(err, errNeedsMemory) {
-		if len(c.out.buf) == 0 {
+		if c.out.Len() == 0 {
 			c.waitForMemory()
 		} else if c.flush() {
 			c.yield()
@@ -691,7 +692,7 @@ func (c *loopConn) startBurst() bool {
 	if barrier != nil {
 		c.barrierArgs = args
 	}
-	if err != nil && !errors.Is(err, errIncomplete) {
+	if err != nil && !errors.Is(err, resp.ErrIncomplete) {
 		c.parseErr = err
 	}
 	hasOps, onlyReads := c.burst.classify()
@@ -790,8 +791,8 @@ func (c *loopConn) fill() bool {
 // flush sends the buffered replies. It returns false if the write would block or the connection
 // failed.
 func (c *loopConn) flush() bool {
-	for c.written < len(c.out.buf) {
-		n, err := unix.Write(c.fd, c.out.buf[c.written:])
+	for c.written < c.out.Len() {
+		n, err := unix.Write(c.fd, c.out.Bytes()[c.written:])
 		switch {
 		case errors.Is(err, unix.EINTR):
 			continue

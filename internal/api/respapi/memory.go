@@ -1,12 +1,12 @@
 package respapi
 
 import (
-	"bytes"
 	"errors"
 	"time"
 	"unsafe"
 
 	"github.com/quipudb/quipu/clients/go/quipu"
+	"github.com/quipudb/quipu/internal/api/respapi/resp"
 	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/limit/budget"
 )
@@ -52,22 +52,6 @@ func commandBytes(args int) int {
 	return max(args*parsedArgBytes, min(args, limit.CommandArgs)*plannedArgBytes)
 }
 
-// maxArgs returns an upper bound on the number of arguments that the first command in buf has so far.
-func maxArgs(buf []byte) int {
-	if len(buf) > 0 && buf[0] == '*' {
-		count, _, _ := parseLength(buf, 1, "")
-		return max(0, min(count, limit.ParsedArgs, len(buf)/len("$0\r\n\r\n")))
-	}
-	end := bytes.IndexByte(buf[:min(len(buf), limit.InlineBytes+1)], '\n')
-	words := 1
-	for _, c := range buf[:max(end-1, 0)] { // no word can follow the last byte
-		if isSpace(c) {
-			words++
-		}
-	}
-	return words
-}
-
 // inputBytes estimates the memory for the contents of the commands in buf. ECHO makes the most copies.
 func inputBytes(buf []byte) int { return 2 * len(buf) }
 
@@ -106,7 +90,7 @@ func (r *reservation) trimmable() bool { return r.account.Reserved() > keptBytes
 
 // footprint returns the memory that the session holds, and that it has promised to its transaction.
 func (s *session) footprint() int {
-	return s.in.footprint() + cap(s.out.buf) + s.burst.footprint() + s.client.footprint() +
+	return s.in.footprint() + s.out.Cap() + s.burst.footprint() + s.client.footprint() +
 		sliceBytes(s.deferral.tail)
 }
 
@@ -121,7 +105,7 @@ func memoryErrorText(err error) string {
 // closeForMemory rejects the next command and closes the connection. Skipping only that command would
 // be unsafe: it could be a SELECT or MULTI on which the pipelined commands depend.
 func (s *session) closeForMemory(err error) {
-	s.out.error(memoryErrorText(err))
+	s.out.Error(memoryErrorText(err))
 	s.client.closing = true
 	s.client.endTransaction()
 	s.in = input{}
@@ -149,7 +133,7 @@ func (s *session) received(n int) {
 
 // repliesSent prepares for the next burst after all buffered replies have been sent.
 func (s *session) repliesSent() {
-	s.out.buf = s.out.buf[:0]
+	s.out.Truncate(0)
 	s.resetBurst()
 	s.active = true
 	if s.memory.trimmable() && s.memory.account.Contended() {
@@ -169,11 +153,11 @@ func (s *session) trim() {
 	s.in.trim()
 	s.burst.trim()
 	s.deferral.tail = nil
-	if len(s.out.buf) == 0 {
-		s.out.buf = nil
+	if s.out.Len() == 0 {
+		s.out.Reset(nil)
 	}
 	unprocessed := s.in.unprocessed()
-	s.memory.account.Shrink(s.footprint() + inputBytes(unprocessed) + commandBytes(maxArgs(unprocessed)))
+	s.memory.account.Shrink(s.footprint() + inputBytes(unprocessed) + commandBytes(resp.MaxArgs(unprocessed)))
 }
 
 const (

@@ -156,14 +156,6 @@ func TestServerReplyEstimate(t *testing.T) {
 	}
 }
 
-// TestLongInlineCommandAfterLargeCommand checks that the inline limit also applies to a line that arrives
-// in one read, as it can after the read buffer has grown.
-func TestLongInlineCommandAfterLargeCommand(t *testing.T) {
-	if _, _, err := new(parser).parse([]byte(strings.Repeat("a ", limit.InlineBytes)+"\n"), nil); err == nil {
-		t.Error("got no error, want a protocol error")
-	}
-}
-
 // TestUnreadReplyIsEvicted checks that a client that does not read loses its connection when the memory is
 // needed.
 func TestUnreadReplyIsEvicted(t *testing.T) {

@@ -1,7 +1,9 @@
 package respapi
 
 import (
+	"bytes"
 	"encoding/json"
+	"strconv"
 	"strings"
 
 	"github.com/quipudb/quipu/clients/go/quipu"
@@ -48,3 +50,19 @@ func parseIncrement(b []byte, infinityText string) (d quipu.Decimal, errText str
 }
 
 func hasOnlyNumberBytes(b []byte) bool { return strings.Trim(unsafeString(b), "0123456789+-.eE") == "" }
+
+// parseInt parses an integer like Redis's string2ll: it rejects plus signs, leading zeros and spaces.
+func parseInt(b []byte) (int64, bool) {
+	digits := bytes.TrimPrefix(b, []byte("-"))
+	if len(digits) == 0 || len(b) > len("-9223372036854775808") {
+		return 0, false
+	}
+	if digits[0] == '+' || digits[0] == '0' && len(b) > 1 {
+		return 0, false
+	}
+	n, err := strconv.ParseInt(unsafeString(b), 10, 64)
+	if err != nil {
+		return 0, false
+	}
+	return n, true
+}

@@ -8,6 +8,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/quipudb/quipu/internal/api/respapi/resp"
 	"github.com/quipudb/quipu/internal/limit/budget"
 	"github.com/quipudb/quipu/internal/network/backlog"
 	"github.com/quipudb/quipu/internal/pool"
@@ -55,8 +56,8 @@ func (c *portableConn) serve() {
 			return
 		}
 		err := c.serveBursts()
-		if err != nil && !errors.Is(err, errIncomplete) {
-			c.out.error("ERR " + err.Error())
+		if err != nil && !errors.Is(err, resp.ErrIncomplete) {
+			c.out.Error("ERR " + err.Error())
 			c.client.closing = true
 		}
 		if c.flush() != nil {
@@ -138,13 +139,13 @@ func (c *portableConn) waitForMemory() {
 	}
 }
 
-// serveBursts executes all complete commands in the read buffer. It returns errIncomplete when there
+// serveBursts executes all complete commands in the read buffer. It returns resp.ErrIncomplete when there
 // are none left.
 func (c *portableConn) serveBursts() error {
 	for !c.client.closing {
 		_, barrier, args, err := c.planBurst()
 		if errors.Is(err, errNeedsMemory) {
-			if len(c.out.buf) == 0 {
+			if c.out.Len() == 0 {
 				c.waitForMemory()
 			} else if err := c.flush(); err != nil {
 				return err
@@ -164,17 +165,17 @@ func (c *portableConn) serveBursts() error {
 				return err
 			}
 		}
-		if errors.Is(err, errIncomplete) && c.deferral.pending() {
+		if errors.Is(err, resp.ErrIncomplete) && c.deferral.pending() {
 			continue // deferred commands precede the incomplete command
 		}
 		if err != nil {
 			return err
 		}
 		if len(c.in.unprocessed()) == 0 {
-			return errIncomplete
+			return resp.ErrIncomplete
 		}
 	}
-	return errIncomplete
+	return resp.ErrIncomplete
 }
 
 // executeBurst executes the planned burst and renders its replies.
@@ -200,17 +201,17 @@ func (c *portableConn) executeBurst() {
 
 // flush sends the buffered replies.
 func (c *portableConn) flush() error {
-	if len(c.out.buf) == 0 {
+	if c.out.Len() == 0 {
 		return nil
 	}
-	if len(c.out.buf) > flushThresholdBytes {
+	if c.out.Len() > flushThresholdBytes {
 		c.trim() // the write may block for long
 	}
 	c.memory.account.Stalled()
 	if err := c.nc.SetWriteDeadline(time.Now().Add(c.server.cfg.WriteTimeout)); err != nil {
 		return err
 	}
-	n, err := c.stream.Write(c.out.buf)
+	n, err := c.stream.Write(c.out.Bytes())
 	c.server.stats.bytesOut.Add(uint64(n))
 	c.repliesSent()
 	return err

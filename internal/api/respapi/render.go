@@ -2,6 +2,7 @@ package respapi
 
 import (
 	"github.com/quipudb/quipu/clients/go/quipu"
+	"github.com/quipudb/quipu/internal/api/respapi/resp"
 	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/store"
 )
@@ -11,7 +12,7 @@ import (
 // renderer is the context in which the replies of an executed burst are encoded.
 type renderer struct {
 	burst *burst
-	out   *writer
+	out   *resp.Writer
 	index int // of the reply being rendered
 
 	// The remaining fields are not set inside a call, which has no rate limit and no nested calls.
@@ -67,14 +68,14 @@ func (rd *renderer) renderFailure(c quipu.Code, r *reply, results []store.Result
 	for i := r.first; i < r.first+r.count; i++ {
 		applied := results[i].Code == quipu.CodeOK && !rd.burst.sub.Ops[i].Kind.IsRead()
 		if results[i].Code == quipu.CodeUnknown || applied && c.Retryable() {
-			rd.out.error(codeText(quipu.CodeUnknown))
+			rd.out.Error(codeText(quipu.CodeUnknown))
 			return
 		}
 		if applied && !results[i].Replayed {
 			prefix = "UNKNOWN the command was only partly applied: "
 		}
 	}
-	rd.out.error(prefix + rd.failureText(c, r))
+	rd.out.Error(prefix + rd.failureText(c, r))
 }
 
 // failureText returns the error reply for an operation of r that failed with code c.
@@ -99,13 +100,13 @@ func (rd *renderer) reserveForReply(n int) bool {
 	return true
 }
 
-func renderError(rd *renderer, r *reply, _ []store.Result)  { rd.out.error(r.text) }
-func renderSimple(rd *renderer, r *reply, _ []store.Result) { rd.out.simple(r.text) }
-func renderBulk(rd *renderer, r *reply, _ []store.Result)   { rd.out.bulk(r.text) }
-func renderRaw(rd *renderer, r *reply, _ []store.Result)    { rd.out.buf = append(rd.out.buf, r.text...) }
+func renderError(rd *renderer, r *reply, _ []store.Result)  { rd.out.Error(r.text) }
+func renderSimple(rd *renderer, r *reply, _ []store.Result) { rd.out.Simple(r.text) }
+func renderBulk(rd *renderer, r *reply, _ []store.Result)   { rd.out.Bulk(r.text) }
+func renderRaw(rd *renderer, r *reply, _ []store.Result)    { rd.out.Raw(r.text) }
 
 // resultWriter writes the reply for one successful operation.
-type resultWriter func(w *writer, res *store.Result)
+type resultWriter func(w *resp.Writer, res *store.Result)
 
 // renderOne returns a function that writes the reply of a command with one operation.
 func renderOne(write resultWriter) renderFunc {
@@ -122,7 +123,7 @@ func renderEach(write resultWriter) renderFunc {
 		if rd.renderIfFailed(r, results) {
 			return
 		}
-		rd.out.array(r.count)
+		rd.out.Array(r.count)
 		for i := range r.count {
 			write(rd.out, &results[r.first+i])
 		}
@@ -141,24 +142,32 @@ func renderCountIf(match func(*store.Result) bool) renderFunc {
 				n++
 			}
 		}
-		rd.out.int(n)
+		rd.out.Int(n)
 	}
 }
 
 var (
-	renderOK      = renderOne(func(w *writer, _ *store.Result) { w.simple("OK") })
-	renderType    = renderOne(func(w *writer, res *store.Result) { w.simple(typeName(res.Type)) })
-	renderCount   = renderOne(func(w *writer, res *store.Result) { w.int(res.Value.Floor()) })
-	renderSum     = renderOne(func(w *writer, res *store.Result) { w.bulkDecimal(res.Value) })
-	renderGet     = renderOne(func(w *writer, res *store.Result) { w.valueIf(res.Existed, res.Value) })
-	renderOld     = renderOne(func(w *writer, res *store.Result) { w.valueIf(res.Existed, res.Old) })
-	renderStrLen  = renderOne(func(w *writer, res *store.Result) { w.lengthIf(res.Existed, res.Value) })
-	renderHGet    = renderOne(func(w *writer, res *store.Result) { w.valueIf(res.MemberExisted, res.Value) })
-	renderHStrLen = renderOne(func(w *writer, res *store.Result) { w.lengthIf(res.MemberExisted, res.Value) })
+	renderOK     = renderOne(func(w *resp.Writer, _ *store.Result) { w.Simple("OK") })
+	renderType   = renderOne(func(w *resp.Writer, res *store.Result) { w.Simple(typeName(res.Type)) })
+	renderCount  = renderOne(func(w *resp.Writer, res *store.Result) { w.Int(res.Value.Floor()) })
+	renderSum    = renderOne(func(w *resp.Writer, res *store.Result) { w.BulkDecimal(res.Value) })
+	renderGet    = renderOne(func(w *resp.Writer, res *store.Result) { writeValueIf(w, res.Existed, res.Value) })
+	renderOld    = renderOne(func(w *resp.Writer, res *store.Result) { writeValueIf(w, res.Existed, res.Old) })
+	renderStrLen = renderOne(func(w *resp.Writer, res *store.Result) { writeLengthIf(w, res.Existed, res.Value) })
+	renderHGet   = renderOne(func(w *resp.Writer, res *store.Result) {
+		writeValueIf(w, res.MemberExisted, res.Value)
+	})
+	renderHStrLen = renderOne(func(w *resp.Writer, res *store.Result) {
+		writeLengthIf(w, res.MemberExisted, res.Value)
+	})
 
-	renderMGet       = renderEach(func(w *writer, res *store.Result) { w.valueIf(res.Type == store.TypeCounter, res.Value) })
-	renderHMGet      = renderEach(func(w *writer, res *store.Result) { w.valueIf(res.MemberExisted, res.Value) })
-	renderSMIsMember = renderEach(func(w *writer, res *store.Result) { w.oneIf(res.MemberExisted) })
+	renderMGet = renderEach(func(w *resp.Writer, res *store.Result) {
+		writeValueIf(w, res.Type == store.TypeCounter, res.Value)
+	})
+	renderHMGet = renderEach(func(w *resp.Writer, res *store.Result) {
+		writeValueIf(w, res.MemberExisted, res.Value)
+	})
+	renderSMIsMember = renderEach(func(w *resp.Writer, res *store.Result) { w.OneIf(res.MemberExisted) })
 
 	renderExisted      = renderCountIf(func(res *store.Result) bool { return res.Existed })
 	renderChanged      = renderCountIf(func(res *store.Result) bool { return res.Changed })
@@ -169,8 +178,37 @@ var (
 // renderApplied writes 1 if a conditional write was applied, and 0 if its precondition was false.
 func renderApplied(rd *renderer, r *reply, results []store.Result) {
 	if code := results[r.first].Code; code == quipu.CodeOK || code == quipu.CodePrecondition {
-		rd.out.oneIf(code == quipu.CodeOK)
+		rd.out.OneIf(code == quipu.CodeOK)
 	} else {
-		rd.out.error(rd.failureText(code, r))
+		rd.out.Error(rd.failureText(code, r))
+	}
+}
+
+// writeSum writes a number from the result of an integer add. The number has a fraction only if the add replays
+// the request ID of an add that was made over HTTP or with INCRBYFLOAT. It is then written as a bulk string,
+// rather than truncated.
+func writeSum(w *resp.Writer, d quipu.Decimal) {
+	if d.IsInteger() {
+		w.Int(d.Floor())
+	} else {
+		w.BulkDecimal(d)
+	}
+}
+
+// writeValueIf writes value as a bulk string if it exists, and null otherwise.
+func writeValueIf(w *resp.Writer, exists bool, value quipu.Decimal) {
+	if exists {
+		w.BulkDecimal(value)
+	} else {
+		w.Null()
+	}
+}
+
+// writeLengthIf writes the length of the value's text if it exists, and 0 otherwise.
+func writeLengthIf(w *resp.Writer, exists bool, value quipu.Decimal) {
+	if exists {
+		w.Int(int64(len(value.String())))
+	} else {
+		w.Int(0)
 	}
 }

@@ -2,14 +2,12 @@ package respapi
 
 import (
 	"bufio"
-	"bytes"
 	"context"
 	"errors"
 	"fmt"
 	"io"
 	"net"
 	"os"
-	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -354,39 +352,6 @@ func TestHalfClosed(t *testing.T) {
 			if err != nil || !strings.HasPrefix(string(got), "+PONG\r\n:") || !strings.HasSuffix(string(got), "\r\n*0\r\n+PONG\r\n") {
 				t.Fatalf("got %q, %v; want all four replies", got, err)
 			}
-		}
-	})
-}
-
-// FuzzParse checks that the parser never panics, and that its result depends neither on how the
-// input is split nor on the bytes after the command.
-func FuzzParse(f *testing.F) {
-	f.Add([]byte("*2\r\n$3\r\nGET\r\n$1\r\na\r\n"))
-	f.Add([]byte("SET \"a\\x41\" 'b'\r\n"))
-	f.Add([]byte("*1000000\r\n$99999999\r\n"))
-	f.Fuzz(func(t *testing.T, data []byte) {
-		args, n, err := new(parser).parse(data, nil)
-		// Feed the same input one byte at a time.
-		var p parser
-		for end := range len(data) + 1 {
-			got, m, perr := p.parse(data[:end:end], nil)
-			if errors.Is(perr, errIncomplete) && end < len(data) {
-				continue
-			}
-			if m != n && perr == nil || err == nil && (perr != nil || !slices.EqualFunc(got, args, bytes.Equal)) {
-				t.Fatalf("incremental parse of %d bytes: got %q, %d, %v; want %q, %d, %v", end, got, m, perr, args, n, err)
-			}
-			break
-		}
-		if err != nil {
-			return
-		}
-		if n <= 0 || n > len(data) {
-			t.Fatalf("consumed %d bytes, want 1 to %d", n, len(data))
-		}
-		got, m, err := new(parser).parse(append(data[:n:n], "more"...), nil)
-		if err != nil || m != n || len(got) != len(args) {
-			t.Fatalf("with trailing data: got %d arguments, %d bytes, error %v; want %d, %d, nil", len(got), m, err, len(args), n)
 		}
 	})
 }

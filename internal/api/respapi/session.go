@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/quipudb/quipu/clients/go/quipu"
+	"github.com/quipudb/quipu/internal/api/respapi/resp"
 	"github.com/quipudb/quipu/internal/limit/budget"
 	"github.com/quipudb/quipu/internal/pool"
 	"github.com/quipudb/quipu/internal/store"
@@ -19,7 +20,7 @@ type session struct {
 	server *Server
 	client client
 	in     input
-	out    writer
+	out    resp.Writer
 
 	burst      burst
 	burstStart time.Time
@@ -41,7 +42,7 @@ func newSession(server *Server, id int64, addr string, account *budget.Account) 
 			caller:   server.cfg.Auth.NewCaller(addr),
 			settings: defaultSettings(),
 		},
-		out:    writer{errors: &server.stats.errors},
+		out:    resp.NewWriter(&server.stats.errors),
 		memory: reservation{account: account},
 	}
 	s.dispatcher = dispatcher{
@@ -64,8 +65,8 @@ func (s *session) resetBurst() {
 
 // planBurst starts a new burst from the complete commands in the input, and returns the number of
 // bytes consumed. If it stops at a barrier command, it consumes that command too and returns it
-// with its arguments. If it stops at input that it cannot parse, it returns errIncomplete or a
-// protocolError. If there is no memory for the first command, it returns errNeedsMemory and the
+// with its arguments. If it stops at input that it cannot parse, it returns resp.ErrIncomplete or a
+// protocol error. If there is no memory for the first command, it returns errNeedsMemory and the
 // burst is empty. The caller must execute the burst in every other case.
 func (s *session) planBurst() (n int, barrier *command, args [][]byte, err error) {
 	s.resetBurst()
@@ -74,7 +75,7 @@ func (s *session) planBurst() (n int, barrier *command, args [][]byte, err error
 	s.dispatcher.startBurst()
 
 	n, barrier, args, err = s.planCommands()
-	if barrier != nil || err != nil && !errors.Is(err, errIncomplete) {
+	if barrier != nil || err != nil && !errors.Is(err, resp.ErrIncomplete) {
 		s.deferral.clearTail() // the barrier or the error would overtake a deferred call
 	}
 	s.deferral.endBurst(&s.burst, n)
@@ -90,9 +91,9 @@ func (s *session) planCommands() (n int, barrier *command, args [][]byte, err er
 	for s.dispatcher.acceptsMore() && s.deferral.acceptsMore(n) {
 		rest := s.in.unprocessed()
 		if len(rest) == 0 {
-			return n, nil, nil, errIncomplete
+			return n, nil, nil, resp.ErrIncomplete
 		}
-		b.promised += commandBytes(maxArgs(rest))
+		b.promised += commandBytes(resp.MaxArgs(rest))
 		if err := s.memory.tryReserve(b.promised); err != nil {
 			if n > 0 {
 				break
@@ -176,14 +177,14 @@ func (s *session) runBarrier(barrier *command, args [][]byte) {
 	}
 	ctx, cancel := s.server.requestContext()
 	defer cancel()
-	start := len(s.out.buf)
+	start := s.out.Len()
 	errText := s.runWithinRateLimit(ctx, barrier, args)
 	if barrier.ruleFor(args).IsAdmin() {
 		s.client.audit(barrier, errText)
 	}
 	if errText != "" {
-		s.out.buf = slices.Clone(s.out.buf[:start]) // frees a partial listing
-		s.out.error(errText)
+		s.out.Reset(slices.Clone(s.out.Bytes()[:start])) // frees a partial listing
+		s.out.Error(errText)
 	}
 }
 
@@ -204,7 +205,7 @@ func (s *session) runWithinRateLimit(ctx context.Context, barrier *command, args
 			reader:    s.server.reader(db.readOnly),
 			out:       &s.out,
 			account:   s.memory.account,
-			heldBytes: s.footprint() - cap(s.out.buf),
+			heldBytes: s.footprint() - s.out.Cap(),
 		},
 		tenant:   db.tenant,
 		out:      &s.out,
@@ -221,5 +222,5 @@ const flushThresholdBytes = 256 << 10
 // can take many commits, so they must not delay earlier replies. The write also fails if the
 // connection is closed, which drops these calls.
 func (s *session) mustFlush() bool {
-	return len(s.out.buf) > flushThresholdBytes || len(s.out.buf) > 0 && s.deferral.pending()
+	return s.out.Len() > flushThresholdBytes || s.out.Len() > 0 && s.deferral.pending()
 }

@@ -1,31 +1,34 @@
-package respapi
+// Package resp parses the commands and encodes the replies of the Redis protocol, in versions 2 and
+// 3. It does no I/O. See https://redis.io/docs/latest/develop/reference/protocol-spec/.
+package resp
 
 import (
 	"bytes"
 	"errors"
 	"slices"
 	"strconv"
+	"unsafe"
 
 	"github.com/quipudb/quipu/internal/limit"
 )
 
-// errIncomplete means that the parser needs more input.
-var errIncomplete = errors.New("incomplete command")
+// ErrIncomplete means that the parser needs more input.
+var ErrIncomplete = errors.New("incomplete command")
 
 // protocolError is a parse error that closes the connection. Its text follows Redis.
 type protocolError string
 
 func (e protocolError) Error() string { return "Protocol error: " + string(e) }
 
-// parser is an incremental parser of RESP commands. It keeps its position in a partly received
+// Parser is an incremental parser of RESP commands. It keeps its position in a partly received
 // command, so that a large command that arrives in small pieces does not take quadratic time. After
-// errIncomplete, the next buffer must therefore start with the same bytes.
-type parser struct {
+// ErrIncomplete, the next buffer must therefore start with the same bytes.
+//
+// The zero value is ready to use. A Parser is not safe for concurrent use.
+type Parser struct {
 	pos       int    // bytes of the current command parsed so far; 0 between commands
 	remaining int    // number of arguments still to parse
 	args      []span // arguments parsed so far
-
-	unauthenticated bool // apply the limits below
 }
 
 // Limits for a command of an unauthenticated client. As in Redis, they keep such a client from making the
@@ -38,13 +41,16 @@ const (
 // span is the byte range of an argument, relative to the start of its command.
 type span struct{ from, to int32 }
 
-// parse parses one command from the start of buf: either an array of bulk strings or an inline
+// Parse parses one command from the start of buf: either an array of bulk strings or an inline
 // command. It appends the arguments, which may alias buf, to args, and returns the number of bytes
-// consumed. The caller should skip a command with no arguments. parse never allocates memory based on
+// consumed. The caller should skip a command with no arguments. Parse never allocates memory based on
 // a length prefix.
-func (p *parser) parse(buf []byte, args [][]byte) ([][]byte, int, error) {
+//
+// Lower limits apply unless the client is authenticated. After an error other than ErrIncomplete,
+// the caller must close the connection.
+func (p *Parser) Parse(buf []byte, args [][]byte, authenticated bool) ([][]byte, int, error) {
 	if len(buf) == 0 {
-		return args, 0, errIncomplete
+		return args, 0, ErrIncomplete
 	}
 	if buf[0] != '*' {
 		return parseInline(buf, args)
@@ -57,7 +63,7 @@ func (p *parser) parse(buf []byte, args [][]byte) ([][]byte, int, error) {
 		if count > limit.ParsedArgs {
 			return args, 0, protocolError("invalid multibulk length")
 		}
-		if p.unauthenticated && count > maxUnauthenticatedArgs {
+		if !authenticated && count > maxUnauthenticatedArgs {
 			return args, 0, protocolError("unauthenticated multibulk length")
 		}
 		p.pos = pos
@@ -66,7 +72,7 @@ func (p *parser) parse(buf []byte, args [][]byte) ([][]byte, int, error) {
 	}
 	for p.remaining > 0 {
 		from, to, err := parseBulk(buf, p.pos)
-		if p.unauthenticated && to > maxUnauthenticatedBytes {
+		if !authenticated && to > maxUnauthenticatedBytes {
 			return args, 0, protocolError("unauthenticated bulk length")
 		}
 		if err != nil {
@@ -85,8 +91,35 @@ func (p *parser) parse(buf []byte, args [][]byte) ([][]byte, int, error) {
 	return args, n, nil
 }
 
+// Trim frees the parser's memory if it has room for more than keep arguments. It does nothing in
+// the middle of a command.
+func (p *Parser) Trim(keep int) {
+	if p.pos == 0 && cap(p.args) > keep {
+		p.args = nil
+	}
+}
+
+// Footprint returns the size of the parser's memory in bytes.
+func (p *Parser) Footprint() int { return cap(p.args) * int(unsafe.Sizeof(span{})) }
+
+// MaxArgs returns an upper bound on the number of arguments that the first command in buf has so far.
+func MaxArgs(buf []byte) int {
+	if len(buf) > 0 && buf[0] == '*' {
+		count, _, _ := parseLength(buf, 1, "")
+		return max(0, min(count, limit.ParsedArgs, len(buf)/len("$0\r\n\r\n")))
+	}
+	end := bytes.IndexByte(buf[:min(len(buf), limit.InlineBytes+1)], '\n')
+	words := 1
+	for _, c := range buf[:max(end-1, 0)] { // no word can follow the last byte
+		if isSpace(c) {
+			words++
+		}
+	}
+	return words
+}
+
 // parseBulk parses the bulk string at buf[pos:] and returns the range of its contents. It
-// also returns the range with errIncomplete if the length has arrived.
+// also returns the range with ErrIncomplete if the length has arrived.
 func parseBulk(buf []byte, pos int) (from, to int, err error) {
 	if pos >= len(buf) {
 		return 0, 0, incompleteOrTooBig(len(buf))
@@ -106,7 +139,7 @@ func parseBulk(buf []byte, pos int) (from, to int, err error) {
 		if to > limit.CommandBytes {
 			return 0, 0, protocolError("too big command")
 		}
-		return from, to, errIncomplete
+		return from, to, ErrIncomplete
 	}
 	return from, to, nil
 }
@@ -115,7 +148,7 @@ func incompleteOrTooBig(n int) error {
 	if n > limit.CommandBytes {
 		return protocolError("too big command")
 	}
-	return errIncomplete
+	return ErrIncomplete
 }
 
 // maxLengthDigits limits the number of digits in a length prefix.
@@ -141,7 +174,7 @@ func parseLength(buf []byte, pos int, errInvalid protocolError) (n, next int, er
 		if i < len(buf) && buf[i] != '\r' {
 			return 0, 0, errInvalid
 		}
-		return 0, 0, errIncomplete
+		return 0, 0, ErrIncomplete
 	case i == start || buf[i] != '\r' || buf[i+1] != '\n':
 		return 0, 0, errInvalid
 	}
@@ -158,7 +191,7 @@ func parseInline(buf []byte, args [][]byte) ([][]byte, int, error) {
 		if len(buf) > limit.InlineBytes {
 			return args, 0, protocolError("too big inline request")
 		}
-		return args, 0, errIncomplete
+		return args, 0, ErrIncomplete
 	}
 	line := bytes.TrimSuffix(buf[:end], []byte("\r"))
 	args, ok := splitLine(line, args)
@@ -249,20 +282,4 @@ func unescape(c byte) byte {
 	default:
 		return c
 	}
-}
-
-// parseInt parses an integer like Redis's string2ll: it rejects plus signs, leading zeros and spaces.
-func parseInt(b []byte) (int64, bool) {
-	digits := bytes.TrimPrefix(b, []byte("-"))
-	if len(digits) == 0 || len(b) > len("-9223372036854775808") {
-		return 0, false
-	}
-	if digits[0] == '+' || digits[0] == '0' && len(b) > 1 {
-		return 0, false
-	}
-	n, err := strconv.ParseInt(unsafeString(b), 10, 64)
-	if err != nil {
-		return 0, false
-	}
-	return n, true
 }
