@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"slices"
 	"time"
@@ -19,17 +18,15 @@ import (
 // admin executes membership commands from operators and joining nodes, and lists the members.
 type admin struct {
 	env
-	lifecycle         *lifecycle
 	replica           *replica
 	leader            *leaderState
 	membership        *membership
 	peers             *peerTable
 	freshness         *freshnessTracker
-	inbox             *combiningQueue[raftInput]
+	pipeline          *pipeline
 	reconciler        *reconciler
 	prober            *prober
 	repairs           *repairGranter
-	driver            driver
 	requestCheckpoint func()
 	resetClock        func() response
 }
@@ -51,10 +48,10 @@ func (a *admin) handleCall(ctx context.Context, request []byte) ([]byte, error) 
 // execute runs a command once, forwarding it to the leader if necessary.
 func (a *admin) execute(ctx context.Context, c command) response {
 	if c.Action == actionIdentify {
-		return response{State: stateDone, ID: a.id, HasLeader: a.leader.id.Load() != 0}
+		return response{State: stateDone, ID: a.id, HasLeader: a.leader.ID() != 0}
 	}
-	if a.leader.isSelf.Load() {
-		defer a.driver.drive()
+	if a.leader.IsSelf() {
+		defer a.pipeline.Drive()
 		switch c.Action {
 		case actionJoin:
 			return a.join(c)
@@ -69,7 +66,7 @@ func (a *admin) execute(ctx context.Context, c command) response {
 		}
 		return rejectedResponse("unknown command %q", c.Action)
 	}
-	leader := a.leader.id.Load()
+	leader := a.leader.ID()
 	for _, m := range a.replica.members() {
 		if m.ID == leader && m.Peer != "" && !c.Forwarded {
 			c.Forwarded = true
@@ -92,12 +89,8 @@ func findMember(members []ledger.Member, name string) *ledger.Member {
 	return nil
 }
 
-const (
-	// aliveTimeout is how long a member counts as alive after its last message.
-	aliveTimeout = 3 * time.Second
-	// maxMessageDelay is how long messages from a member may keep arriving after it exits.
-	maxMessageDelay = time.Second
-)
+// maxMessageDelay is how long messages from a member may keep arriving after it exits.
+const maxMessageDelay = time.Second
 
 // join adds a node as a learner. If a member already has the node's name, the node is assumed to have
 // lost its data directory and replaces that member. Having seen the old member recently does not prove
@@ -147,7 +140,7 @@ func (a *admin) remove(name string) response {
 		return response{State: stateDone}
 	}
 	if m.ID == a.id {
-		if a.membership.soleVoter.Load() {
+		if a.membership.SoleVoter() {
 			return rejectedResponse("node %q is the only voter", name)
 		}
 		a.reconciler.stepDown()
@@ -166,7 +159,7 @@ func (a *admin) remove(name string) response {
 func (a *admin) quorumProblemWithout(excluded uint64) string {
 	now := a.cfg.Now()
 	voters, alive := 0, 0
-	for id := range a.replica.raftStatus().Config.Voters.IDs() {
+	for id := range a.pipeline.raftStatus().Config.Voters.IDs() {
 		if id == excluded {
 			continue
 		}
@@ -190,7 +183,7 @@ func (a *admin) transferLeadership(name string) response {
 	case m.ID == a.id:
 		return response{State: stateDone}
 	}
-	if _, isVoter := a.replica.raftStatus().Config.Voters.IDs()[m.ID]; !isVoter {
+	if _, isVoter := a.pipeline.raftStatus().Config.Voters.IDs()[m.ID]; !isVoter {
 		return rejectedResponse("node %q is not a voter", name)
 	}
 	if a.peers.silentFor(m.ID, a.cfg.Now()) >= aliveTimeout {
@@ -199,20 +192,17 @@ func (a *admin) transferLeadership(name string) response {
 	if !a.prober.mayLead(m.ID) {
 		return rejectedResponse("node %q cannot lead while its condition is %s", name, a.prober.conditionOf(m.ID))
 	}
-	a.inbox.put(raftInput{call: func(node *raft.RawNode) { node.TransferLeader(m.ID) }})
+	a.pipeline.Call(func(node *raft.RawNode) { node.TransferLeader(m.ID) })
 	return pendingResponse("transferring leadership")
 }
 
 // stepDown implements Store.StepDown.
 func (a *admin) stepDown() {
-	if a.leader.isSelf.Load() && !a.membership.soleVoter.Load() && a.lifecycle.err() == nil {
+	if a.leader.IsSelf() && !a.membership.SoleVoter() && a.lifecycle.err() == nil {
 		a.reconciler.stepDown()
-		a.driver.drive()
+		a.pipeline.Drive()
 	}
 }
-
-// ErrRejected indicates that a join, removal or other membership operation is not allowed.
-var ErrRejected = errors.New("rejected")
 
 const commandPollInterval = 50 * time.Millisecond
 
@@ -269,12 +259,12 @@ func listedVoters(cs *raftpb.ConfState) []uint64 {
 
 // listMembers implements Store.Members.
 func (a *admin) listMembers() []Member {
-	a.replica.mu.RLock()
-	members := a.replica.ledger.Members()
-	applied, _ := a.replica.ledger.Applied()
-	cs, _ := confState(a.replica.ledger, a.id)
-	a.replica.mu.RUnlock()
-	leader, now := a.leader.id.Load(), a.cfg.Now()
+	ref := a.replica.Acquire()
+	members := ref.Ledger.Members()
+	applied, _ := ref.Ledger.Applied()
+	cs, _ := confState(ref.Ledger, a.id)
+	ref.Release()
+	leader, now := a.leader.ID(), a.cfg.Now()
 	committed := max(applied, a.freshness.commitIndex())
 	voters := listedVoters(cs)
 	out := make([]Member, len(members))
@@ -305,7 +295,7 @@ func (a *admin) listMembers() []Member {
 			view.LastSeenMs = now.Sub(at).Milliseconds()
 			view.State = "dead"
 			if now.Sub(at) < aliveTimeout {
-				view.State, view.Lag = "alive", report.lag
+				view.State, view.Lag = "alive", report.Lag
 			}
 		} else if m.IncarnationIndex > 0 && a.peers.silentFor(m.ID, now) >= aliveTimeout {
 			view.State = "dead" // it failed before this node started

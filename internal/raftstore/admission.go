@@ -14,15 +14,13 @@ import (
 // reads the state of other components.
 type admission struct {
 	env
-	lifecycle   *lifecycle
 	incarnation *incarnation
 	leader      *leaderState
 	membership  *membership
 	handshake   *handshake
 	status      *statusExchange
 	checkpoints *checkpointer
-	outbox      *outbox
-	capacity    *capacitySignal
+	pipeline    *pipeline
 	clock       *clock
 	timekeeper  *timekeeper
 	health      *healthMonitor
@@ -32,7 +30,7 @@ type admission struct {
 // check returns CodeOK if the node accepts writes, and otherwise the code to reject them with.
 func (a *admission) check() quipu.Code {
 	switch {
-	case a.lifecycle.stopped(), !a.incarnation.active.Load(), !a.clock.synced.Load():
+	case a.lifecycle.stopped(), !a.incarnation.Active(), !a.clock.Synced():
 		return quipu.CodeNotReady
 	case a.checkpoints.diskFull():
 		return quipu.CodeDiskFull
@@ -40,7 +38,7 @@ func (a *admission) check() quipu.Code {
 		return quipu.CodeNotReady
 	case a.leader.partitioned():
 		return quipu.CodeNoMajority
-	case a.checkpoints.failed.Load() && a.checkpoints.backlogged():
+	case a.checkpoints.Failing() && a.checkpoints.backlogged():
 		return quipu.CodeBusy // checkpoints are failing, so the backlog may never clear
 	}
 	return quipu.CodeOK
@@ -58,9 +56,9 @@ func (a *admission) maxInFlight() int {
 		return math.MaxInt
 	case a.checkpoints.backlogged():
 		return 0
-	case a.leader.lostAt.Load() != nil:
+	case a.leader.ID() == 0:
 		return store.MaxCachedResults + 1
-	case a.membership.soleVoter.Load(), a.outbox.latency.low.Load():
+	case a.membership.SoleVoter(), a.pipeline.LowLatency():
 		return 1 // pipelining smaller batches would cost more than it gains
 	}
 	return store.MaxCachedResults
@@ -79,7 +77,7 @@ func (a *admission) ready() error {
 	}
 	leaderless := a.leader.leaderlessFor()
 	// A node that is still starting gets no grace period.
-	if leaderless > a.cfg.LeaderlessGrace || (leaderless > 0 && !a.incarnation.active.Load()) {
+	if leaderless > a.cfg.LeaderlessGrace || (leaderless > 0 && !a.incarnation.Active()) {
 		if id, reason, ok := a.handshake.recentRejection(); ok {
 			return fmt.Errorf("no leader is known; member %d rejected this node: %s", id, reason)
 		}
@@ -88,7 +86,7 @@ func (a *admission) ready() error {
 	if err := a.timekeeper.ready(); err != nil {
 		return err
 	}
-	if !a.incarnation.active.Load() {
+	if !a.incarnation.Active() {
 		return errors.New("the node is catching up with its cluster")
 	}
 	return a.health.ready()
@@ -103,7 +101,7 @@ func (a *admission) problem() Condition {
 		return Corrupt
 	case a.checkpoints.diskFull():
 		return DiskFull
-	case !a.incarnation.active.Load():
+	case !a.incarnation.Active():
 		return Starting
 	}
 	return Healthy

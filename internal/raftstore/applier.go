@@ -1,11 +1,9 @@
 package raftstore
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"log/slog"
-	"slices"
 	"sync"
 
 	"go.etcd.io/raft/v3/raftpb"
@@ -21,8 +19,7 @@ import (
 // node's own batches on to the completer.
 type applier struct {
 	env
-	lifecycle   *lifecycle
-	replica     *replica
+	attached    *attachment
 	incarnation *incarnation
 	membership  *membership
 	inbox       *combiningQueue[raftInput]
@@ -30,10 +27,10 @@ type applier struct {
 	completer   *completer
 	reads       *readIndex
 	checkpoints *checkpointer
-	sweeper     *sweeper
+	onApply     func(*ledger.DiskLedger)
 	abort       func(quipu.Code) // proposer.abort
 
-	queue combiningQueue[*message]
+	queue combiningQueue[*raftpb.Message]
 	// paused is held for writing by the evaluator, which drives the pipeline afterwards.
 	paused sync.RWMutex
 	entry  ledger.Entry // reused decoding buffer
@@ -46,7 +43,7 @@ type applier struct {
 // It stops while a checkpoint is overdue, because changes stay in memory until a checkpoint has saved them.
 // Admission throttles only this node's own batches, so it does not help a node that is catching up.
 func (a *applier) process() bool {
-	if a.replica.ledger.CheckpointOverdue() || !a.paused.TryRLock() {
+	if a.attached.ledger.CheckpointOverdue() || !a.paused.TryRLock() {
 		return false
 	}
 	defer a.paused.RUnlock()
@@ -73,8 +70,8 @@ func (a *applier) process() bool {
 		a.reads.setApplied(last.GetIndex(), last.GetTerm())
 	}
 	a.queue.release()
-	if a.checkpoints.started() {
-		a.sweeper.wakeIfDue()
+	if !a.replaying {
+		a.onApply(a.attached.ledger)
 	}
 	return true
 }
@@ -85,13 +82,13 @@ func (a *applier) applyEntries(entries []*raftpb.Entry) (rest []*raftpb.Entry, e
 		return nil, a.replay(entries)
 	}
 	for i, e := range entries {
-		if a.replica.ledger.CheckpointOverdue() {
+		if a.attached.ledger.CheckpointOverdue() {
 			return entries[i:], nil
 		}
 		if err := a.applyEntry(e); err != nil {
 			return nil, fmt.Errorf("apply entry %d: %w", e.GetIndex(), err)
 		}
-		a.checkpoints.wakeIfDue()
+		a.checkpoints.wakeIfDue(a.attached.ledger)
 	}
 	return nil, nil
 }
@@ -103,7 +100,7 @@ func (a *applier) applyEntry(e *raftpb.Entry) error {
 		return a.applyConfChange(e)
 	}
 	incarnation, seq, timestamp, isBatch := ledger.PeekBatch(e.Data)
-	if isBatch && incarnation == a.incarnation.uid {
+	if isBatch && incarnation == a.incarnation.UID() {
 		if prop := a.outbox.beginApply(seq); prop != nil {
 			return a.applyLocalBatch(prop, e, timestamp)
 		}
@@ -119,10 +116,10 @@ func (a *applier) applyEntry(e *raftpb.Entry) error {
 		return nil
 	}
 	if status == store.Applied {
-		a.membership.refresh() // the node may have a new address
+		a.membership.refresh(a.attached.ledger) // the node may have a new address
 	}
 	if decoded.Node == a.cfg.NodeName {
-		return a.incarnation.handleBeginEntry(decoded, status)
+		return a.incarnation.handleBeginEntry(a.attached.ledger, decoded, status)
 	}
 	return nil
 }
@@ -135,11 +132,11 @@ func (a *applier) decodeAndApply(e *raftpb.Entry) (decoded *ledger.Entry, status
 	}
 	if decoded.Type == ledger.EntryBatch {
 		// Load the batch's state first, so that Apply does not read the disk under the ledger's lock.
-		if err := a.replica.ledger.LoadBatch(decoded.Batch); err != nil {
+		if err := a.attached.ledger.LoadBatch(decoded.Batch); err != nil {
 			return nil, 0, err
 		}
 	}
-	status, err = a.replica.ledger.Apply(decoded)
+	status, err = a.attached.ledger.Apply(decoded)
 	return decoded, status, err
 }
 
@@ -194,12 +191,12 @@ func (a *applier) applyProposal(prop *proposal, e *raftpb.Entry, timestamp int64
 		// only for a large request, which is the only way for a batch to get this long.
 		const manyRecords = 5000
 		if len(prop.batch.Records) > manyRecords {
-			if err := a.replica.ledger.LoadBatch(prop.batch); err != nil {
+			if err := a.attached.ledger.LoadBatch(prop.batch); err != nil {
 				return 0, err
 			}
 		}
 		prop.entry.Index, prop.entry.Term, prop.entry.Timestamp = e.GetIndex(), e.GetTerm(), timestamp
-		return a.replica.ledger.Apply(&prop.entry)
+		return a.attached.ledger.Apply(&prop.entry)
 	}
 	// Only the logged entry has the effects and replies of the calls.
 	logged, status, err := a.decodeAndApply(e)
@@ -220,20 +217,20 @@ func (a *applier) applyConfChange(e *raftpb.Entry) error {
 	if err != nil {
 		return err
 	}
-	if a.replica.ledger.AllowsChange(&decoded.Change) {
-		a.replica.core.mu.Lock()
-		state := a.replica.core.node.ApplyConfChange(change)
-		a.replica.core.mu.Unlock()
+	if a.attached.ledger.AllowsChange(&decoded.Change) {
+		a.attached.core.mu.Lock()
+		state := a.attached.core.node.ApplyConfChange(change)
+		a.attached.core.mu.Unlock()
 		if decoded.ConfState, err = (proto.MarshalOptions{Deterministic: true}).Marshal(state); err != nil {
 			return err
 		}
 	} else {
 		*decoded = ledger.Entry{Type: ledger.EntryTime, Index: decoded.Index, Term: decoded.Term, Timestamp: decoded.Timestamp}
 	}
-	if _, err := a.replica.ledger.Apply(decoded); err != nil {
+	if _, err := a.attached.ledger.Apply(decoded); err != nil {
 		return err
 	}
-	a.membership.refresh()
+	a.membership.refresh(a.attached.ledger)
 	return nil
 }
 
@@ -254,88 +251,11 @@ func decodeConfChange(e *raftpb.Entry) (*raftpb.ConfChangeV2, *ledger.Entry, err
 	return change, decoded, nil
 }
 
-// replay applies entries during Open. For speed, it preloads the state that they touch in key order,
-// and decodes ahead on a second goroutine.
-func (a *applier) replay(entries []*raftpb.Entry) error {
-	data := make([][]byte, 0, len(entries))
-	for _, e := range entries {
-		if e.GetType() == raftpb.EntryNormal {
-			data = append(data, e.Data)
-		}
+// PauseAppliesForTest keeps p from applying entries until resume is called.
+func PauseAppliesForTest(p *pipeline) (resume func()) {
+	p.applier.paused.Lock()
+	return func() {
+		p.applier.paused.Unlock()
+		p.Wake()
 	}
-	if err := a.replica.ledger.Preload(data); err != nil {
-		return fmt.Errorf("preload for replay: %w", err)
-	}
-
-	// The decoder takes a buffer from free, fills it and sends it on out. The loop below returns it.
-	const lookahead = 4
-	type decoded struct {
-		entry *ledger.Entry
-		err   error
-	}
-	out, free := make(chan decoded, lookahead), make(chan *ledger.Entry, lookahead)
-	for range lookahead {
-		free <- new(ledger.Entry)
-	}
-	go func() {
-		defer close(out)
-		for _, e := range entries {
-			d, ok := <-free
-			if !ok {
-				return
-			}
-			var err error
-			if e.GetType() == raftpb.EntryNormal {
-				err = decodeEntry(e, d, a.logger)
-			}
-			out <- decoded{d, err}
-		}
-	}()
-	defer func() {
-		close(free)
-		for range out { // wait for the decoder to exit
-		}
-	}()
-	for _, e := range entries {
-		d := <-out
-		err := d.err
-		if err == nil && e.GetType() != raftpb.EntryNormal {
-			err = a.applyConfChange(e)
-		} else if err == nil {
-			err = replayEntry(a.replica.ledger, d.entry)
-		}
-		if err != nil {
-			return fmt.Errorf("apply entry %d: %w", e.GetIndex(), err)
-		}
-		free <- d.entry
-		if err := checkpointIfOverdue(a.replica.ledger); err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-// replayEntry applies an entry whose names were preloaded. It first loads the fields of any lists, so
-// that the ledger reads them together and starts to relearn their hashes.
-func replayEntry(l *ledger.DiskLedger, e *ledger.Entry) error {
-	hasList := func(r store.Record) bool { return r.Op.Kind.Accepts(store.ArgFieldList) }
-	if e.Type == ledger.EntryBatch && slices.ContainsFunc(e.Batch.Records, hasList) {
-		if err := l.LoadBatch(e.Batch); err != nil {
-			return err
-		}
-	}
-	_, err := l.Apply(e)
-	return err
-}
-
-// checkpointIfOverdue bounds the memory of a replay, which runs without the checkpointer. It also saves the
-// progress in case of another crash. It may use the space that Config.MinFreeSpaceBytes reserves.
-func checkpointIfOverdue(l *ledger.DiskLedger) error {
-	if !l.CheckpointOverdue() {
-		return nil
-	}
-	if _, _, err := l.Checkpoint(context.Background()); err != nil {
-		return fmt.Errorf("replay log: %w", err)
-	}
-	return nil
 }

@@ -89,8 +89,8 @@ func TestReplayWritesCheckpoints(t *testing.T) {
 		cfg := testConfig(disk)
 		cfg.CheckpointBytes, cfg.Background = checkpointBytes, noopRunner{}
 		s := open(t, cfg)
-		checkUnsavedChanges(t, s.replica.ledger)
-		checkBacklog(t, s.replica.ledger)
+		checkUnsavedChanges(t, s.replica.Current().Ledger)
+		checkBacklog(t, s.replica.Current().Ledger)
 		disk = disk.crash(vfs.CrashCloneCfg{})
 		s.Close()
 	}
@@ -136,12 +136,15 @@ func newSteppedFollower(t *testing.T, applyQueueBytes int64) *steppedFollower {
 	cfg.CheckpointBytes, cfg.ApplyQueueBytes, cfg.LogCacheBytes = smallCheckpointBytes, applyQueueBytes, 1
 	f := &steppedFollower{Store: open(t, cfg)}
 	t.Cleanup(func() { f.Close() })
-	for next, last := f.replica.log.LastIndex()+1, leader.replica.log.LastIndex(); next <= last; {
-		entries, err := leader.replica.core.storage.read(next, last+1, catchUpReadBytes)
+	for next, last := f.replica.Current().Log.LastIndex()+1, leader.replica.Current().Log.LastIndex(); next <= last; {
+		entries, err := leader.replica.Current().Log.Entries(next, last+1, 1<<20)
 		if err != nil {
 			t.Fatal(err)
 		}
-		f.entries = append(f.entries, entries...)
+		for _, e := range entries {
+			entryType := raftpb.EntryType(e.Type)
+			f.entries = append(f.entries, &raftpb.Entry{Term: &e.Term, Index: &e.Index, Type: &entryType, Data: e.Data})
+		}
 		next += uint64(len(entries))
 	}
 	return f
@@ -151,10 +154,10 @@ func newSteppedFollower(t *testing.T, applyQueueBytes int64) *steppedFollower {
 func (f *steppedFollower) send(n int, commit uint64) {
 	for entries := range slices.Chunk(f.entries, n) {
 		first := entries[0]
-		f.pipeline.stepper.inbox.put(raftInput{message: &message{
+		f.pipeline.Step(&raftpb.Message{
 			Type: raftpb.MsgApp.Enum(), From: new(uint64(bootstrapID)), To: &f.id, Term: first.Term,
 			Index: new(first.GetIndex() - 1), LogTerm: first.Term, Entries: entries, Commit: &commit,
-		}})
+		})
 		f.pipeline.drain()
 	}
 }
@@ -169,13 +172,13 @@ func TestCatchUpIsBounded(t *testing.T) {
 	f := newSteppedFollower(t, queueBytes)
 	for i := 0; i < backlogEntries && f.reads.lastApplied() < f.leaderIndex(); i++ {
 		f.send(1, f.leaderIndex())
-		checkUnsavedChanges(t, f.replica.ledger)
-		if got := f.replica.core.storage.tailBytes; got > 2*queueBytes {
+		checkUnsavedChanges(t, f.replica.Current().Ledger)
+		if got := f.pipeline.Stats().EntryBytes; got > 2*queueBytes {
 			t.Fatalf("got %d bytes of entries in memory, want at most %d", got, 2*queueBytes)
 		}
-		f.checkpoints.step()
+		f.task("checkpointer").step()
 	}
-	checkBacklog(t, f.replica.ledger)
+	checkBacklog(t, f.replica.Current().Ledger)
 }
 
 // TestUncommittedEntriesDoNotFillApplyQueue checks that a follower does not wait for entries that it cannot apply yet.
@@ -183,7 +186,7 @@ func TestUncommittedEntriesDoNotFillApplyQueue(t *testing.T) {
 	t.Parallel()
 	f := newSteppedFollower(t, 32<<10)
 	f.send(1, 0)
-	if got := f.replica.log.LastIndex(); got != f.leaderIndex() {
+	if got := f.replica.Current().Log.LastIndex(); got != f.leaderIndex() {
 		t.Errorf("the log ends at entry %d, want %d", got, f.leaderIndex())
 	}
 }
@@ -192,17 +195,17 @@ func TestUncommittedEntriesDoNotFillApplyQueue(t *testing.T) {
 // panics if they are missing at the start of an election.
 func TestCheckpointWithinApplyRequest(t *testing.T) {
 	t.Parallel()
-	f := newSteppedFollower(t, defaultApplyQueueBytes)
+	f := newSteppedFollower(t, 128<<20)
 	f.send(len(f.entries), f.leaderIndex())
 	for range backlogEntries {
-		checkUnsavedChanges(t, f.replica.ledger)
-		f.checkpoints.step()
-		if first, applied := f.replica.log.FirstIndex(), f.replica.raftStatus().Applied; first > applied+1 {
+		checkUnsavedChanges(t, f.replica.Current().Ledger)
+		f.task("checkpointer").step()
+		if first, applied := f.replica.firstIndex(), f.pipeline.raftStatus().Applied; first > applied+1 {
 			t.Fatalf("the log starts at entry %d, but raft has applied only entry %d", first, applied)
 		}
 		f.pipeline.drain()
 	}
-	checkBacklog(t, f.replica.ledger)
+	checkBacklog(t, f.replica.Current().Ledger)
 }
 
 // TestClusterResumesAfterCheckpointStall checks that the entries which a leader or a follower has dropped are resent.
@@ -218,21 +221,16 @@ func TestClusterResumesAfterCheckpointStall(t *testing.T) {
 			slow, other := nodes[stalled], nodes[1-stalled]
 			defer slow.stop()
 			defer other.stop()
-			slow.checkpoints.mu.Lock()
+			checkpoint := slow.replica.AcquireCheckpoint()
 			var writer sync.WaitGroup
 			writer.Go(func() { writeBacklog(t, other.pool) })
 			func() {
-				defer slow.checkpoints.mu.Unlock()
-				poll.Until(t, "a full apply queue", func() bool {
-					core := slow.replica.core
-					core.mu.Lock()
-					defer core.mu.Unlock()
-					return core.applyQueueExceeds(slow.cfg.ApplyQueueBytes)
-				})
+				defer checkpoint.Release()
+				poll.Until(t, "a full apply queue", func() bool { return slow.pipeline.Stats().ApplyQueueFull })
 			}()
 			writer.Wait()
 			poll.Until(t, "the node to catch up", func() bool { return slow.reads.wait(t.Context()) == nil })
-			checkBacklog(t, slow.replica.ledger)
+			checkBacklog(t, slow.replica.Current().Ledger)
 		})
 	}
 }

@@ -5,11 +5,9 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"log/slog"
 	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
-	"go.etcd.io/raft/v3/raftpb"
 
 	"github.com/quipudb/quipu/internal/ledger"
 	"github.com/quipudb/quipu/internal/ledger/backupfile"
@@ -26,7 +24,7 @@ func (s *Store) Backup(ctx context.Context, w io.Writer, id string) error {
 	if err := s.reads.wait(ctx); err != nil {
 		return err
 	}
-	applied := queryLedger(s.replica, func(l *ledger.DiskLedger) uint64 { index, _ := l.Applied(); return index })
+	applied := s.replica.appliedIndex()
 	// If an earlier checkpoint failed, the first call only completes it, at its original index.
 	for checkpointed := uint64(0); checkpointed < applied; {
 		if err := s.checkpoints.checkpoint(); err != nil {
@@ -34,7 +32,7 @@ func (s *Store) Backup(ctx context.Context, w io.Writer, id string) error {
 		}
 		checkpointed = s.replica.checkpointIndex()
 	}
-	path, info, err := s.checkpoints.backupSnapshot()
+	path, info, err := s.backupSnapshot()
 	defer s.cfg.FS.RemoveAll(path)
 	if err == nil {
 		err = verifySnapshot(s.cfg.FS, path, info.Entry)
@@ -60,15 +58,15 @@ func writeBackup(ctx context.Context, to io.Writer, fs vfs.FS, path string, info
 }
 
 // backupSnapshot copies the last checkpoint to a new directory, which the caller must remove.
-func (c *checkpointer) backupSnapshot() (path string, info backupfile.Info, err error) {
-	path = c.cfg.FS.PathJoin(c.cfg.Dir, outgoingPrefix+"backup-"+datadir.NewID().String())
-	c.mu.Lock()
-	defer c.mu.Unlock()
+func (s *Store) backupSnapshot() (path string, info backupfile.Info, err error) {
+	path = s.cfg.FS.PathJoin(s.cfg.Dir, outgoingPrefix+"backup-"+datadir.NewID().String())
+	ref := s.replica.AcquireCheckpoint()
+	defer ref.Release()
 	info = backupfile.Info{
-		Cluster: c.replica.node().Cluster.String(), Node: c.cfg.NodeName,
-		LogTime: time.UnixMilli(c.replica.ledger.LogTime()).UTC(),
+		Cluster: s.replica.node().Cluster.String(), Node: s.cfg.NodeName,
+		LogTime: time.UnixMilli(ref.Ledger.LogTime()).UTC(),
 	}
-	info.Entry, _, err = c.replica.ledger.Snapshot(path)
+	info.Entry, _, err = ref.Ledger.Snapshot(path)
 	return path, info, err
 }
 
@@ -248,36 +246,4 @@ func Recover(srcDir, dstDir, name string) (info RecoverInfo, err error) {
 	}
 	info.NewCluster = datadir.NewID()
 	return info, bootstrapDir(fs, dstDir, name, info.NewCluster, fill, replay)
-}
-
-// applyLog applies the log entries up to last that the ledger is missing, whether or not they are committed. That
-// includes membership changes, because the ledger ignores batches from unknown members.
-func applyLog(l *ledger.DiskLedger, log *wal.Log, last uint64) error {
-	decoded := new(ledger.Entry)
-	applied, _ := l.Applied()
-	for next := applied + 1; next <= last; {
-		entries, err := log.Entries(next, last+1, catchUpReadBytes)
-		if err != nil {
-			return err
-		}
-		for i := range entries {
-			e := raftEntry(&entries[i])
-			if e.GetType() == raftpb.EntryNormal {
-				err = decodeEntry(e, decoded, slog.Default())
-			} else {
-				_, decoded, err = decodeConfChange(e)
-			}
-			if err == nil {
-				_, err = l.Apply(decoded)
-			}
-			if err != nil {
-				return fmt.Errorf("apply entry %d: %w", e.GetIndex(), err)
-			}
-			if err := checkpointIfOverdue(l); err != nil {
-				return err
-			}
-		}
-		next += uint64(len(entries))
-	}
-	return nil
 }

@@ -88,7 +88,7 @@ func TestBackupAfterFailedCheckpoint(t *testing.T) {
 	do(t, p, add("c", 1, store.RequestID{}))
 	canceled, cancel := context.WithCancel(t.Context())
 	cancel()
-	if _, _, err := s.replica.ledger.Checkpoint(canceled); err == nil {
+	if _, _, err := s.replica.Current().Ledger.Checkpoint(canceled); err == nil {
 		t.Fatal("test setup: the checkpoint did not fail")
 	}
 	do(t, p, add("c", 1, store.RequestID{}))

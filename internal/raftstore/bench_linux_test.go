@@ -192,7 +192,7 @@ func startDiskCluster(b *testing.B) *Store {
 					voters++
 				}
 			}
-			if s.leader.isSelf.Load() && voters == len(stores) {
+			if s.cluster.Leader.IsSelf() && voters == len(stores) {
 				leader = s
 			}
 		}

@@ -63,11 +63,11 @@ func (cache *catchUpCache) contains(index uint64) bool {
 // catchUpReader is the task that fills the catchUpCache from the log on disk.
 type catchUpReader struct {
 	env
-	lifecycle *lifecycle
-	replica   *replica
-	inbox     *combiningQueue[raftInput]
-	driver    driver
-	repair    *repairRequester
+	replica          *replica
+	attached         *attachment
+	inbox            *combiningQueue[raftInput]
+	driver           *pipeline
+	reportCorruption func(error) bool
 
 	task background.Task
 }
@@ -80,12 +80,8 @@ func (r *catchUpReader) wake() { r.task.Wake() }
 
 // step reads the missed ranges, or empties the cache if there are none.
 func (r *catchUpReader) step() time.Duration {
-	r.replica.mu.RLock()
-	if r.replica.closed {
-		r.replica.mu.RUnlock()
-		return background.Never
-	}
-	core := r.replica.core
+	ref := r.replica.Acquire()
+	core := r.attached.core
 	core.mu.Lock()
 	misses, end := core.storage.catchUp.misses, core.storage.applied+1
 	core.storage.catchUp.misses = nil
@@ -101,12 +97,12 @@ func (r *catchUpReader) step() time.Duration {
 		switch {
 		case err == nil:
 			ranges = append(ranges, entries)
-		case lo >= r.replica.log.FirstIndex(): // the range is still in the log
+		case lo >= r.attached.log.FirstIndex(): // the range is still in the log
 			failure = fmt.Errorf("read log for lagging follower: %w", err)
 		}
 	}
-	r.replica.mu.RUnlock()
-	if failure != nil && !r.repair.report(failure) {
+	ref.Release()
+	if failure != nil && !r.reportCorruption(failure) {
 		r.lifecycle.fail(failure)
 		return background.Never
 	}
@@ -114,7 +110,7 @@ func (r *catchUpReader) step() time.Duration {
 		return background.Never
 	}
 	r.inbox.put(raftInput{call: func(*raft.RawNode) { core.resumeCatchUp(ranges) }})
-	r.driver.drive()
+	r.driver.Drive()
 	return catchUpTTL
 }
 

@@ -48,7 +48,7 @@ func TestCatchUpDoesNotBlockCommits(t *testing.T) {
 	})
 	follower := nodes[2]
 	follower.endpoint.setPartitioned(true)
-	fetched := follower.fetcher.installed.Load()
+	fetched := follower.fetcher.Installed()
 	poll.Until(t, "the majority to have a leader", func() bool { return leaderIndex(nodes[:2]) >= 0 })
 	want := int64(0)
 	addMany := func(m *member) {
@@ -76,11 +76,11 @@ func TestCatchUpDoesNotBlockCommits(t *testing.T) {
 	addMany(nodes[0])
 	readGate.Unlock()
 	poll.Until(t, "the follower to catch up", func() bool {
-		applied, _ := follower.replica.ledger.Applied()
-		target, _ := nodes[0].replica.ledger.Applied()
+		applied, _ := follower.replica.Current().Ledger.Applied()
+		target, _ := nodes[0].replica.Current().Ledger.Applied()
 		return applied == target
 	})
-	if follower.fetcher.installed.Load() != fetched {
+	if follower.fetcher.Installed() != fetched {
 		t.Error("the follower fetched a snapshot instead of catching up from the log")
 	}
 	for _, m := range nodes {

@@ -4,13 +4,14 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"sync"
 	"sync/atomic"
 	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/quipudb/quipu/internal/background"
+	"github.com/quipudb/quipu/internal/ledger"
+	"github.com/quipudb/quipu/internal/raftstore/wal"
 )
 
 // checkpointer writes a checkpoint when the log or the ledger's unsaved changes have grown large
@@ -18,31 +19,43 @@ import (
 // Config.MinFreeSpaceBytes, it starts no checkpoints and the node rejects writes.
 type checkpointer struct {
 	env
-	replica          *replica
-	peers            *peerTable
-	capacity         *capacitySignal
-	writer           pausableWriter
-	driver           driver
-	minSnapshotIndex func(limit uint64) uint64 // snapshotServer.minIndex
+	replica    *replica
+	peers      *peerTable
+	server     *snapshotServer
+	writes     WritePath
+	onDiskFull func()
 
 	task background.Task
-	// mu is held while a checkpoint is written or copied, and while a snapshot is installed.
-	mu           sync.Mutex
-	coveredBytes int64 // part of backlogBytes that the current checkpoint covers; kept for a retry; guarded by mu
+	// coveredBytes is the part of backlogBytes that the current checkpoint covers. It is kept for a retry,
+	// and is owned by the holder of the replica's checkpoint reference.
+	coveredBytes int64
 
-	backlogBytes    atomic.Int64    // log bytes that no checkpoint covers yet
-	lowSpace        atomic.Bool     // free space is below the minimum
-	noSnapshotSpace atomic.Bool     // the node needs a snapshot that does not fit
-	activity        activityTracker // tracks log writes
-	forced          atomic.Bool     // force was called
-	failed          atomic.Bool     // the last checkpoint failed and must be retried
-	delayResume     bool            // keep the writer paused until the next step; owned by the task
+	backlogBytes    atomic.Int64        // log bytes that no checkpoint covers yet
+	lowSpace        atomic.Bool         // free space is below the minimum
+	noSnapshotSpace atomic.Bool         // the node needs a snapshot that does not fit
+	activity        background.Activity // tracks log writes
+	forced          atomic.Bool         // force was called
+	failed          atomic.Bool         // the last checkpoint failed and must be retried
+	delayResume     bool                // keep the writer paused until the next step; owned by the task
 }
 
-// pausableWriter is the part of logWriter that the checkpointer uses to recover from a full disk.
-type pausableWriter interface {
-	isOutOfSpace() bool
-	resume()
+// WritePath is what the checkpointer needs from the code that writes and applies the log.
+type WritePath interface {
+	// OutOfSpace reports whether appends are paused because the disk is full. ResumeAppends retries them.
+	OutOfSpace() bool
+	ResumeAppends()
+	// Wake continues the work that waits for a checkpoint.
+	Wake()
+	// RaftApplied returns the last index that raft knows to be applied. The caller holds a replica.Ref.
+	RaftApplied() uint64
+}
+
+// newCheckpointer returns a checkpointer that keeps the log which peers and the server's transfers still
+// need. It calls onDiskFull when diskFull becomes true.
+func newCheckpointer(
+	e env, r *replica, peers *peerTable, server *snapshotServer, writes WritePath, onDiskFull func(),
+) *checkpointer {
+	return &checkpointer{env: e, replica: r, peers: peers, server: server, writes: writes, onDiskFull: onDiskFull}
 }
 
 func (c *checkpointer) start() {
@@ -65,15 +78,15 @@ func (c *checkpointer) recordWrite(bytes int) {
 		return
 	}
 	c.backlogBytes.Add(int64(bytes))
-	if c.activity.record() {
+	if c.activity.Record() {
 		c.task.Wake()
 	}
 }
 
 // wakeIfDue starts a checkpoint if one is due, unless a failed one is waiting for its retry. It is
 // cheap enough for the write path.
-func (c *checkpointer) wakeIfDue() {
-	if !c.failed.Load() && c.due() {
+func (c *checkpointer) wakeIfDue(l *ledger.DiskLedger) {
+	if !c.failed.Load() && c.due(l) {
 		c.wake()
 	}
 }
@@ -97,9 +110,15 @@ func (c *checkpointer) request(index uint64) (pending bool) {
 	return true
 }
 
-func (c *checkpointer) due() bool {
-	return c.failed.Load() || c.forced.Load() || c.backlogBytes.Load() >= c.cfg.LogBytes || c.replica.ledger.CheckpointDue()
+func (c *checkpointer) due(l *ledger.DiskLedger) bool {
+	return c.failed.Load() || c.forced.Load() || c.backlogBytes.Load() >= c.cfg.LogBytes || l.CheckpointDue()
 }
+
+// Failing reports whether the last checkpoint has failed.
+func (c *checkpointer) Failing() bool { return c.failed.Load() }
+
+// BacklogBytes returns the size of the log that no checkpoint covers yet.
+func (c *checkpointer) BacklogBytes() int64 { return c.backlogBytes.Load() }
 
 // diskFull reports whether free space was below the minimum at the last check, or too low for a snapshot
 // that the node needs.
@@ -115,13 +134,14 @@ func (c *checkpointer) backlogged() bool {
 }
 
 // ledgerBacklogged reports whether the ledger holds too many unsaved changes. It returns false rather
-// than wait while replica.mu is locked for writing.
+// than wait for a reference to the state.
 func (c *checkpointer) ledgerBacklogged() bool {
-	if !c.replica.mu.TryRLock() {
+	ref, ok := c.replica.TryAcquire()
+	if !ok {
 		return false
 	}
-	defer c.replica.mu.RUnlock()
-	return c.replica.ledger.ShouldThrottle()
+	defer ref.Release()
+	return ref.Ledger.ShouldThrottle()
 }
 
 const (
@@ -144,7 +164,7 @@ func (c *checkpointer) checkFreeSpace() {
 		if full {
 			c.logger.Error("low disk space; rejecting writes",
 				"dir", c.cfg.Dir, "free", usage.AvailBytes, "min_free", c.cfg.MinFreeSpaceBytes)
-			c.capacity.notify()
+			c.onDiskFull()
 		} else {
 			c.logger.Info("disk space recovered; accepting writes", "dir", c.cfg.Dir, "free", usage.AvailBytes)
 		}
@@ -155,19 +175,19 @@ func (c *checkpointer) step() time.Duration {
 	c.checkFreeSpace()
 	// A writer that runs out of space wakes this task at once. Resume it only on every second step, so
 	// that the two do not wake each other in a busy loop.
-	paused := c.writer.isOutOfSpace()
+	paused := c.writes.OutOfSpace()
 	c.delayResume = paused && !c.delayResume
 	if paused && !c.delayResume && !c.lowSpace.Load() {
-		c.writer.resume()
+		c.writes.ResumeAppends()
 	}
 	if c.lowSpace.Load() || c.delayResume {
 		return spaceCheckInterval
 	}
-	c.replica.mu.RLock()
-	due := c.due()
-	c.replica.mu.RUnlock()
+	ref := c.replica.Acquire()
+	due := c.due(ref.Ledger)
+	ref.Release()
 	if !due {
-		if c.activity.trySleep() {
+		if c.activity.TrySleep() {
 			return background.Never
 		}
 		return spaceCheckInterval // keep checking free space while there are writes
@@ -182,24 +202,24 @@ func (c *checkpointer) step() time.Duration {
 // checkpoint writes one checkpoint and then truncates the log. A crash between the two is safe,
 // because replay starts after the index stored in the checkpoint.
 func (c *checkpointer) checkpoint() error {
-	c.mu.Lock()
-	defer c.mu.Unlock()
+	ref := c.replica.AcquireCheckpoint()
+	defer ref.Release()
 	start := c.cfg.Now()
 	if c.coveredBytes == 0 {
 		c.coveredBytes = c.backlogBytes.Load()
 	}
 	bytes := c.coveredBytes
-	index, term, err := c.replica.ledger.Checkpoint(context.Background())
+	index, term, err := ref.Ledger.Checkpoint(context.Background())
 	c.failed.Store(err != nil)
-	c.driver.wake() // the applier may be waiting
+	c.writes.Wake() // the applier may be waiting
 	if err != nil {
 		return err
 	}
 	c.forced.Store(false)
 	c.backlogBytes.Add(-bytes)
 	c.coveredBytes = 0
-	c.wakeIfDue() // a waiting applier cannot ask for the next checkpoint
-	if err := c.truncateLog(index, term); err != nil {
+	c.wakeIfDue(ref.Ledger) // a waiting applier cannot ask for the next checkpoint
+	if err := c.truncateLog(ref.Log, index, term); err != nil {
 		return err
 	}
 	c.logger.Debug("checkpoint written", "index", index, "log_bytes", bytes, "duration", c.cfg.Now().Sub(start))
@@ -208,38 +228,40 @@ func (c *checkpointer) checkpoint() error {
 
 // truncateLog discards the log up to the checkpoint at index. It keeps the entries that live peers and
 // running snapshot transfers need, unless the log has grown too large.
-func (c *checkpointer) truncateLog(index, term uint64) (err error) {
+func (c *checkpointer) truncateLog(log *wal.Log, index, term uint64) (err error) {
 	limit := index
 	if c.cfg.Transport != nil {
 		// A checkpoint can fall within an apply request. Before an election, raft reads all entries of that request.
-		limit = min(limit, c.replica.core.applied())
-		if c.replica.log.DiskBytes() < maxRetainedFactor*c.cfg.LogBytes {
-			limit = c.minSnapshotIndex(c.peers.minApplied(limit))
+		limit = min(limit, c.writes.RaftApplied())
+		if log.DiskBytes() < maxRetainedFactor*c.cfg.LogBytes {
+			limit = c.server.minIndex(c.peers.minApplied(limit))
 		}
 	}
 	if limit < index {
 		index = limit
-		if index < c.replica.log.FirstIndex() {
+		if index < log.FirstIndex() {
 			return nil
 		}
-		if term, err = c.replica.log.Term(index); err != nil {
+		if term, err = log.Term(index); err != nil {
 			return fmt.Errorf("truncate log at index %d: %w", index, err)
 		}
 	}
-	if err := c.replica.log.Truncate(index, term); err != nil {
+	if err := log.Truncate(index, term); err != nil {
 		return fmt.Errorf("truncate log at index %d: %w", index, err)
 	}
 	return nil
 }
 
 // retryTruncate discards the log that the last checkpoint had to keep for other members, if they no longer
-// need it. It does nothing while c.mu is held, because a task must not wait for another task.
+// need it. It does nothing during a checkpoint, because a task must not wait for another task.
 func (c *checkpointer) retryTruncate() error {
-	if !c.mu.TryLock() {
+	ref, ok := c.replica.TryAcquireCheckpoint()
+	if !ok {
 		return nil
 	}
-	defer c.mu.Unlock()
-	return c.truncateLog(c.replica.ledger.CheckpointIndex())
+	defer ref.Release()
+	index, term := ref.Ledger.CheckpointIndex()
+	return c.truncateLog(ref.Log, index, term)
 }
 
 // maxRetainedFactor times Config.LogBytes bounds the log that is kept for lagging members.
@@ -248,8 +270,7 @@ const maxRetainedFactor = 8
 // finalCheckpoint writes the checkpoint of a clean shutdown, unless nothing has changed or the disk is
 // full.
 func (c *checkpointer) finalCheckpoint() error {
-	applied, _ := c.replica.ledger.Applied()
-	if at, _ := c.replica.ledger.CheckpointIndex(); at == applied || c.lowSpace.Load() {
+	if c.replica.checkpointIndex() == c.replica.appliedIndex() || c.lowSpace.Load() {
 		return nil
 	}
 	return c.checkpoint()

@@ -17,18 +17,16 @@ import (
 //
 // It is safe for concurrent use.
 type clock struct {
-	cfg     *Config
+	options clockOptions
 	started time.Time // carries the monotonic reading
-	// synced is set once the clock accounts for the time that the node was down. Until then, its value
-	// is only a lower bound.
-	synced atomic.Bool
+	synced  atomic.Bool
 
 	mu sync.Mutex
 	// These are readings as of the last update.
 	value     time.Time
 	wall      time.Time     // the local wall clock
 	monotonic time.Duration // time since started
-	suspended time.Duration // Config.Suspended
+	suspended time.Duration // clockOptions.Suspended
 	uptime    time.Duration // time since started, including suspends
 
 	correction time.Duration // the amount that remains to be slewed
@@ -54,13 +52,43 @@ const (
 	sampleTolerance = 10 * time.Microsecond
 )
 
-func newClock(cfg *Config) *clock {
-	now := cfg.Now()
+// clockOptions configures a clock.
+type clockOptions struct {
+	// Now returns the machine's time, with a monotonic reading.
+	Now func() time.Time
+	// Suspended returns the total time that the machine has been suspended. If it is nil, the
+	// operating system is asked.
+	Suspended func() time.Duration
+	// Offset, if not nil, returns an amount that is added to the wall clock.
+	Offset func() time.Duration
+	// MaxSuspend is the longest suspend that counts as elapsed time.
+	MaxSuspend time.Duration
+	// PeerTimeout is how long a peer's report stays valid.
+	PeerTimeout time.Duration
+}
+
+// newClock returns an unsynchronized clock that starts at the Unix epoch.
+func newClock(options clockOptions) *clock {
+	if options.Suspended == nil {
+		options.Suspended = suspendedTime
+	}
+	if options.Offset == nil {
+		options.Offset = func() time.Duration { return 0 }
+	}
+	now := options.Now()
 	return &clock{
-		cfg: cfg, started: now, value: time.UnixMilli(0), wall: now.Round(0).Add(cfg.ClockOffset()),
-		suspended: cfg.Suspended(), peers: make(map[uint64]peerClock),
+		options: options, started: now, value: time.UnixMilli(0), wall: now.Round(0).Add(options.Offset()),
+		suspended: options.Suspended(), peers: make(map[uint64]peerClock),
 	}
 }
+
+// Synced reports whether the clock accounts for the time that the node was down. Until then, its
+// value is only a lower bound.
+func (c *clock) Synced() bool { return c.synced.Load() }
+
+// SetSyncedForTest sets the result of Synced. It takes no lock, so a test can call it in the middle
+// of a reading.
+func SetSyncedForTest(c *clock, synced bool) { c.synced.Store(synced) }
 
 // lock acquires c.mu and updates the readings.
 func (c *clock) lock() {
@@ -70,8 +98,8 @@ func (c *clock) lock() {
 
 // update samples the machine's clocks, and returns the time since the previous sample.
 func (c *clock) update() time.Duration {
-	now := c.cfg.Now()
-	wall := now.Round(0).Add(c.cfg.ClockOffset()) // Round strips the monotonic reading
+	now := c.options.Now()
+	wall := now.Round(0).Add(c.options.Offset()) // Round strips the monotonic reading
 	elapsed := max(now.Sub(c.started)-c.monotonic, 0)
 	step := wall.Sub(c.wall) - elapsed
 	c.wall = wall
@@ -79,8 +107,8 @@ func (c *clock) update() time.Duration {
 	if step >= minStep {
 		// The monotonic clock stops while the machine is suspended, which looks like a forward step.
 		previous := c.suspended
-		c.suspended = c.cfg.Suspended()
-		if slept := min(c.suspended-previous, step); slept > 0 && slept <= c.cfg.MaxDowntime {
+		c.suspended = c.options.Suspended()
+		if slept := min(c.suspended-previous, step); slept > 0 && slept <= c.options.MaxSuspend {
 			elapsed, step = elapsed+slept, step-slept
 		}
 	}
@@ -196,7 +224,7 @@ func (c *clock) read(self uint64, voters []uint64, rewind time.Duration) clockRe
 		r.voters = append(r.voters, r.local)
 	}
 	for id, peer := range c.peers {
-		if age := c.uptime - peer.uptime; age >= aliveTimeout {
+		if age := c.uptime - peer.uptime; age >= c.options.PeerTimeout {
 			delete(c.peers, id)
 		} else if slices.Contains(voters, id) {
 			r.voters = append(r.voters, peer.wall.Add(age).Sub(logTime))

@@ -16,29 +16,6 @@ import (
 	"github.com/quipudb/quipu/internal/testutil/poll"
 )
 
-// TestClockMedian checks that a minority of wrong clocks does not affect the median.
-func TestClockMedian(t *testing.T) {
-	const base = 1_000_000 * time.Second
-	for name, test := range map[string]struct {
-		clocks []time.Duration
-		want   time.Duration
-	}{
-		"all correct":             {[]time.Duration{base + 2, base, base + 1}, base + 1},
-		"local ahead":             {[]time.Duration{base + 5*time.Hour, base, base + 1}, base},
-		"local behind":            {[]time.Duration{base - 5*time.Hour, base, base + 1}, base},
-		"peer ahead":              {[]time.Duration{base, base + 5*time.Hour, base + 1}, base},
-		"two clocks, local ahead": {[]time.Duration{base + 5*time.Hour, base}, base},
-		"two clocks, peer ahead":  {[]time.Duration{base, base + 5*time.Hour}, base},
-		"five clocks, two slightly behind": {
-			[]time.Duration{base, base - 40*time.Minute, base - 30*time.Minute, base + 1, base + 2}, base,
-		},
-	} {
-		if got := median(test.clocks); got != test.want {
-			t.Errorf("%s: got %v, want %v", name, got, test.want)
-		}
-	}
-}
-
 // fakeTime is the time of a machine whose wall clock can step, and which can be suspended.
 type fakeTime struct{ awake, suspended, offset atomic.Int64 }
 
@@ -126,42 +103,13 @@ func TestPreemptedTimekeeper(t *testing.T) {
 	for call, paused := int64(1), true; paused; call++ {
 		// After a downtime, one step both synchronizes the clock and starts a correction.
 		machine.offset.Add(int64(time.Hour))
-		s.clock.synced.Store(false)
+		SetSyncedForTest(s.clock, false)
 		untilPause.Store(call)
 		s.timekeeper.step()
 		paused = untilPause.Swap(-1) <= 0
 		machine.awake.Add(int64(timekeeperPeriod))
 		if lag := now().Add(offset()).UnixMilli() - s.clock.timestamp(); lag != 0 {
 			t.Errorf("pause in call %d: log time is %d ms behind the wall clock", call, lag)
-		}
-	}
-}
-
-// TestClockFollowsLeader checks how a running follower adjusts its clock to a peer's report. Each
-// duration is relative to true time.
-func TestClockFollowsLeader(t *testing.T) {
-	const hour = time.Hour
-	for name, test := range map[string]struct {
-		local, reported, delay, localWall, want time.Duration
-		fromFollower                            bool
-	}{
-		"behind the leader":                  {reported: hour, want: hour},
-		"ahead of the leader":                {local: hour, want: 0},
-		"ahead, with a wall clock behind":    {local: hour, localWall: -48 * hour, want: 0},
-		"delayed report":                     {delay: hour, want: 0},
-		"ahead, with a delayed report":       {local: hour, delay: time.Minute, want: 0},
-		"ahead of a peer that does not lead": {local: hour, fromFollower: true, want: hour},
-	} {
-		var machine fakeTime
-		var cfg Config
-		machine.install(&cfg)
-		machine.offset.Store(int64(test.localWall))
-		c, now := newClock(&cfg), cfg.Now().Round(0)
-		c.syncTo(now.Add(test.local), 0 /* uptime */)
-		sent := now.Add(-test.delay)
-		c.observePeer(2, sent, sent.Add(test.reported).UnixMilli(), !test.fromFollower)
-		if got := time.UnixMilli(c.timestamp()).Sub(now).Round(time.Second); got != test.want {
-			t.Errorf("%s: got %v, want %v", name, got, test.want)
 		}
 	}
 }
@@ -183,8 +131,8 @@ func TestPeerReportDuringTimekeeperStep(t *testing.T) {
 	s := open(t, cfg)
 	defer s.Close()
 	offset = 48 * time.Hour
-	s.clock.synced.Store(false)
-	interrupt = func() { s.clock.synced.Store(true) } // runs when the step first reads the clock
+	SetSyncedForTest(s.clock, false)
+	interrupt = func() { SetSyncedForTest(s.clock, true) } // runs when the step first reads the clock
 	s.timekeeper.step()
 	if ahead := time.Until(s.Clock().LogTime); ahead > time.Hour {
 		t.Errorf("log time is ahead by %v", ahead)

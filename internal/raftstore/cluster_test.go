@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"maps"
 	"os"
 	"strings"
 	"sync"
@@ -350,7 +351,7 @@ func TestJoinAcrossRestart(t *testing.T) {
 	}
 	first.stop()
 	first.restart(t)
-	if first.replica.log.FirstIndex() != 1 {
+	if first.replica.firstIndex() != 1 {
 		t.Fatal("test setup: the log does not contain entry 1")
 	}
 	second := net.start(t, cfg, "n1")
@@ -393,19 +394,12 @@ func (m *member) crash(t *testing.T) {
 	t.Helper()
 	m.endpoint.serve(&StartupHandler{Name: m.cfg.NodeName})
 	m.endpoint.setPartitioned(true)
-	m.lifecycle.closing.Store(true)
+	m.lifecycle.beginClose()
 	m.Store.cfg.Background.Close()
-	m.pipeline.proposer.abort(quipu.CodeUnknown)
-	m.pipeline.completer.process()
+	m.pipeline.close()
 	m.pool.Close()
-	m.replica.mu.Lock()
-	m.replica.closed = true
-	m.pipeline.stepper.inbox.close()
-	m.pipeline.writer.queue.close()
-	m.pipeline.applier.queue.close()
 	disk := m.cfg.FS.(interface{ Crash() vfs.FS }).Crash()
 	m.replica.close()
-	m.replica.mu.Unlock()
 	m.cfg.FS = crashFS{disk.(*crashDisk)}
 }
 
@@ -422,7 +416,7 @@ func (m *member) restart(t *testing.T) {
 // leaderIndex returns the index of a running member that considers itself the leader, or -1.
 func leaderIndex(nodes []*member) int {
 	for i, m := range nodes {
-		if m.leader.isSelf.Load() && m.lifecycle.failure.Load() == nil && !m.lifecycle.closing.Load() {
+		if m.cluster.Leader.IsSelf() && !m.lifecycle.stopped() {
 			return i
 		}
 	}
@@ -446,7 +440,7 @@ func TestClusterUnderFaults(t *testing.T) {
 		nodes = append(nodes, net.start(t, cfg, joinAddrs...))
 	}
 	poll.Until(t, "three voters", func() bool {
-		st := nodes[0].replica.raftStatus()
+		st := nodes[0].pipeline.raftStatus()
 		return len(st.Config.Voters[0]) == 3 && len(st.Config.Voters[1]) == 0
 	})
 	rounds := 12
@@ -553,37 +547,38 @@ func TestHandshake(t *testing.T) {
 		}
 	}()
 	poll.Until(t, "n2 to report its applied index", func() bool {
-		nodes[0].receiver.peers.mu.Lock()
-		defer nodes[0].receiver.peers.mu.Unlock()
-		return nodes[0].receiver.peers.reports[2].Applied > 1
+		report, _ := nodes[0].cluster.Peers.report(2)
+		return report.Applied > 1
 	})
-	validHello := func() hello {
-		var h hello
-		if err := json.Unmarshal(nodes[1].Hello(1), &h); err != nil {
+	type fields = map[string]any
+	unknown := []datadir.ID{datadir.NewID()}
+	for name, c := range map[string]struct {
+		changes fields
+		want    string // the accepted member's ID, or the rejection code
+	}{
+		"unmodified":        {nil, "2"},
+		"newer incarnation": {fields{"known": unknown, "confirmedAt": 1 << 40}, "2"},
+		"unknown member":    {fields{"id": 99}, "99"},
+		"stale incarnation": {fields{"known": unknown, "confirmedAt": 1}, "copy"},
+		"rolled-back log":   {fields{"logEnd": 2}, "copy"},
+		"unknown log end":   {fields{"logEnd": 0}, "2"},
+		"wrong cluster":     {fields{"cluster": datadir.NewID()}, "other cluster"},
+		"wrong name":        {fields{"name": "x"}, "other name"},
+		"wrong recipient":   {fields{"to": 3}, "other recipient"},
+	} {
+		var hello fields
+		if err := json.Unmarshal(nodes[1].Hello(1), &hello); err != nil {
 			t.Fatal(err)
 		}
-		return h
-	}
-	for name, c := range map[string]struct {
-		edit func(*hello)
-		want string // rejection code, or "" if accepted
-	}{
-		"unmodified":        {func(*hello) {}, ""},
-		"newer incarnation": {func(h *hello) { h.Incarnations, h.ConfirmedAt = []datadir.ID{datadir.NewID()}, 1<<40 }, ""},
-		"unknown member":    {func(h *hello) { h.ID = 99 }, ""},
-		"stale incarnation": {func(h *hello) { h.Incarnations, h.ConfirmedAt = []datadir.ID{datadir.NewID()}, 1 }, rejectStaleDataDir},
-		"rolled-back log":   {func(h *hello) { h.LogEnd = 2 }, rejectStaleDataDir},
-		"unknown log end":   {func(h *hello) { h.LogEnd = 0 }, ""},
-		"wrong cluster":     {func(h *hello) { h.Cluster = datadir.NewID() }, rejectWrongCluster},
-		"wrong name":        {func(h *hello) { h.Name = "x" }, rejectWrongName},
-		"wrong recipient":   {func(h *hello) { h.To = 3 }, rejectWrongRecipient},
-	} {
-		h := validHello()
-		c.edit(&h)
-		data, _ := json.Marshal(h)
+		maps.Copy(hello, c.changes)
+		data, _ := json.Marshal(hello)
 		id, err := nodes[0].HandleHello(data)
-		if c.want == "" && (err != nil || id != h.ID) || c.want != "" && (err == nil || !strings.HasPrefix(err.Error(), c.want+":")) {
-			t.Errorf("%s: got ID %d, error %v; want rejection code %q", name, id, err, c.want)
+		got := fmt.Sprint(id)
+		if err != nil {
+			got, _, _ = strings.Cut(err.Error(), ":")
+		}
+		if got != c.want {
+			t.Errorf("%s: got ID %d, error %v; want %q", name, id, err, c.want)
 		}
 	}
 	if _, err := nodes[0].HandleHello([]byte("{")); err == nil {
@@ -601,7 +596,7 @@ func TestSlowDisk(t *testing.T) {
 			c.FS = hookedFS{c.FS, func() error {
 				disk.Lock()
 				defer disk.Unlock()
-				time.Sleep(2 * slowWrite)
+				time.Sleep(10 * time.Millisecond)
 				return nil
 			}}
 		}
@@ -617,7 +612,7 @@ func TestSlowDisk(t *testing.T) {
 	})
 	const adds = 50
 	disk.Lock()
-	before := slowNode.pipeline.writer.writes.Load()
+	before := slowNode.pipeline.Stats().Writes
 	for range adds {
 		do(t, nodes[0].pool, add("c", 1, store.RequestID{}))
 	}
@@ -625,7 +620,7 @@ func TestSlowDisk(t *testing.T) {
 	if r := do(t, slowNode.pool, add("c", 1, store.RequestID{})); r[0].Value != quipu.Int(adds+1) {
 		t.Errorf("add: got %+v, want value %d", r[0], adds+1)
 	}
-	if n := slowNode.pipeline.writer.writes.Load() - before; n > adds/2 {
+	if n := slowNode.pipeline.Stats().Writes - before; n > adds/2 {
 		t.Errorf("got %d writes for %d entries, want at most %d", n, adds, adds/2)
 	}
 }

@@ -72,6 +72,9 @@ func rejectedResponse(format string, args ...any) response {
 	return response{State: stateRejected, Reason: fmt.Sprintf(format, args...)}
 }
 
+// commandTimeout is how long a sender should wait for one response.
+const commandTimeout = 2 * time.Second
+
 // sendCommand sends a command to the node at addr and waits for its response.
 func sendCommand(ctx context.Context, t Transport, addr string, c command) (response, error) {
 	request, err := json.Marshal(c)

@@ -31,7 +31,7 @@ type followerCommits struct {
 	incarnation    [16]byte // the incarnation whose batches the follower forwards
 	lastBatchIndex uint64   // index of its latest forwarded batch
 	sentCommit     uint64   // the last commit index sent to it
-	deferred       *message
+	deferred       *raftpb.Message
 }
 
 // newCommitNotifier returns the initial state for a new leader. confChangeIndex is the highest index
@@ -74,7 +74,7 @@ func (c *commitNotifier) recordAppended(entries []*raftpb.Entry) {
 
 // filter returns the messages to send, in order, in place of m. flushed is a previously deferred
 // message or nil. current is m, or nil if m was deferred.
-func (c *commitNotifier) filter(m *message) (flushed, current *message) {
+func (c *commitNotifier) filter(m *raftpb.Message) (flushed, current *raftpb.Message) {
 	f := c.follower(m.GetTo())
 	switch m.GetType() {
 	case raftpb.MsgApp:
@@ -100,7 +100,7 @@ func (f *followerCommits) latestCommit() uint64 {
 	return f.sentCommit
 }
 
-func (f *followerCommits) flush() (deferred *message) {
+func (f *followerCommits) flush() (deferred *raftpb.Message) {
 	deferred = f.deferred
 	f.deferred = nil
 	if deferred != nil {
@@ -110,7 +110,7 @@ func (f *followerCommits) flush() (deferred *message) {
 }
 
 // flush removes and returns all deferred messages, in a deterministic order.
-func (c *commitNotifier) flush() (deferred []*message) {
+func (c *commitNotifier) flush() (deferred []*raftpb.Message) {
 	for _, member := range slices.Sorted(maps.Keys(c.followers)) {
 		if m := c.followers[member].flush(); m != nil {
 			deferred = append(deferred, m)

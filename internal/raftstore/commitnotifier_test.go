@@ -13,8 +13,8 @@ import (
 // for them.
 func TestCommitNotifier(t *testing.T) {
 	const member = 2
-	appendMsg := func(commit uint64, entries ...*raftpb.Entry) *message {
-		return &message{Type: raftpb.MsgApp.Enum(), To: new(uint64(member)), Commit: &commit, Entries: entries}
+	appendMsg := func(commit uint64, entries ...*raftpb.Entry) *raftpb.Message {
+		return &raftpb.Message{Type: raftpb.MsgApp.Enum(), To: new(uint64(member)), Commit: &commit, Entries: entries}
 	}
 	b := new(store.Batch)
 	b.Reset()
@@ -26,11 +26,11 @@ func TestCommitNotifier(t *testing.T) {
 	}
 	c := newCommitNotifier(0)
 	// expectSent passes m to the notifier and checks what is sent. An empty want means that m is deferred.
-	expectSent := func(m *message, want ...*message) {
+	expectSent := func(m *raftpb.Message, want ...*raftpb.Message) {
 		t.Helper()
-		var got []*message
+		var got []*raftpb.Message
 		flushed, current := c.filter(m)
-		for _, m := range []*message{flushed, current} {
+		for _, m := range []*raftpb.Message{flushed, current} {
 			if m != nil {
 				got = append(got, m)
 			}
@@ -44,7 +44,7 @@ func TestCommitNotifier(t *testing.T) {
 			}
 		}
 	}
-	expectFlushed := func(want ...*message) {
+	expectFlushed := func(want ...*raftpb.Message) {
 		t.Helper()
 		got := c.flush()
 		if len(got) != len(want) || len(want) > 0 && got[0] != want[0] {
@@ -65,7 +65,7 @@ func TestCommitNotifier(t *testing.T) {
 	expectSent(next, next)
 	expectFlushed() // the entries carried the commit index
 
-	read := &message{Type: raftpb.MsgReadIndexResp.Enum(), To: new(uint64(member))}
+	read := &raftpb.Message{Type: raftpb.MsgReadIndexResp.Enum(), To: new(uint64(member))}
 	expectSent(read, read)
 	deferred := appendMsg(4)
 	expectSent(deferred)

@@ -1,6 +1,7 @@
 package raftstore
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -187,7 +188,9 @@ func (c *Config) applyDefaults() error {
 		errs = append(errs, fmt.Errorf("request ID retention (%v) must be at least 1s, and max clock skew (%v) must not be negative",
 			c.RequestIDRetention, c.MaxClockSkew))
 	}
-	c.applyClockDefaults()
+	if c.Now == nil {
+		c.Now = time.Now
+	}
 	if c.Fatal == nil {
 		c.Fatal = func(err error) { panic(err) }
 	}
@@ -197,29 +200,17 @@ func (c *Config) applyDefaults() error {
 	return errors.Join(errs...)
 }
 
-func (c *Config) applyClockDefaults() {
-	if c.Now == nil {
-		c.Now = time.Now
-	}
-	if c.Suspended == nil {
-		c.Suspended = suspendedTime
-	}
-	if c.ClockOffset == nil {
-		c.ClockOffset = func() time.Duration { return 0 }
-	}
-}
-
-// maxApplyBytes bounds the entries in one apply request, unless a single entry is larger. It is also how much log
-// a restart preloads at once; larger values mean fewer passes over the state.
-func (c *Config) maxApplyBytes() uint64 { return uint64(c.ApplyQueueBytes / 4) }
-
-// overrideSettings returns settings with the configured, nonzero values applied.
-func (c *Config) overrideSettings(settings ledger.Settings) ledger.Settings {
-	if c.RequestIDRetention != 0 {
-		settings.RetentionMs = c.RequestIDRetention.Milliseconds()
-	}
-	if c.MaxClockSkew != 0 {
-		settings.MaxClockSkewMs = c.MaxClockSkew.Milliseconds()
-	}
-	return settings
+// Transport carries messages between members. It may lose, delay, duplicate or reorder messages, but
+// must not alter them. It must be safe for concurrent use.
+type Transport interface {
+	// SetPeers sets the peers to stay connected to, as a map from raft ID to address.
+	SetPeers(peers map[uint64]string)
+	// Send queues a message without blocking or making a system call. Neither side may modify payload
+	// afterwards. The message is dropped if the peer is disconnected or its queue is full.
+	Send(to uint64, kind uint8, payload []byte)
+	// Flush writes the queued messages, on the calling goroutine unless another is already writing.
+	Flush()
+	// Call sends a request to the node at addr, which need not be a member, and waits for the
+	// response.
+	Call(ctx context.Context, addr string, request []byte) ([]byte, error)
 }

@@ -65,7 +65,6 @@ func newSubject(t *testing.T, suiteCfg storetest.Config, cfg Config) *storetest.
 
 // applyEntry commits an entry without going through the outbox, and returns its apply status.
 func applyEntry(s *Store, e *ledger.Entry) (status store.ApplyStatus, err error) {
-	e.Timestamp = s.clock.timestamp()
 	applied := make(chan struct{})
 	s.cfg.ObserveApply = func(got *ledger.Entry, gotStatus store.ApplyStatus) {
 		if got.Type != e.Type || got.Incarnation != e.Incarnation || got.Sequence != e.Sequence {
@@ -78,9 +77,9 @@ func applyEntry(s *Store, e *ledger.Entry) (status store.ApplyStatus, err error)
 		close(applied)
 	}
 	defer func() { s.cfg.ObserveApply = nil }()
-	s.pipeline.stepper.inbox.put(raftInput{propose: ledger.AppendEntry(nil, e), hasCalls: e.Batch != nil && e.Batch.Calls > 0})
+	s.pipeline.ProposeForwarded(s.id, ledger.AppendEntry(nil, e), e.Batch != nil && e.Batch.Calls > 0)
 	for s.Err() == nil {
-		s.pipeline.drive() // another goroutine may be the one to apply the entry
+		s.pipeline.Drive() // another goroutine may be the one to apply the entry
 		select {
 		case <-applied:
 			return status, nil

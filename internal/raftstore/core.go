@@ -8,14 +8,10 @@ import (
 
 	"go.etcd.io/raft/v3"
 	"go.etcd.io/raft/v3/raftpb"
-	"google.golang.org/protobuf/proto"
 
 	"github.com/quipudb/quipu/internal/ledger"
 	"github.com/quipudb/quipu/internal/raftstore/wal"
 )
-
-// message is a raft message. Raft also uses messages to request local appends and applies.
-type message = raftpb.Message
 
 // raftCore is etcd's raft.RawNode together with the state that shares its lock. It is passive and has
 // no goroutine, clock or network: the stepper supplies its inputs and carries out its requests. mu
@@ -57,6 +53,9 @@ func newRaftCore(id uint64, cfg *Config, log *wal.Log, state *ledger.DiskLedger,
 	}
 	// A follower holds the entries in flight in addition to its apply queue.
 	inflightBytes := min(max(cfg.ApplyQueueBytes, maxAppendBytes), 32<<20)
+	// This bounds one apply request, unless a single entry is larger. It is also how much log a restart
+	// preloads at once; larger values mean fewer passes over the state.
+	applyBytes := cfg.ApplyQueueBytes / 4
 	node, err := raft.NewRawNode(&raft.Config{
 		ID:                        id,
 		ElectionTick:              cfg.ElectionTicks,
@@ -65,7 +64,7 @@ func newRaftCore(id uint64, cfg *Config, log *wal.Log, state *ledger.DiskLedger,
 		Applied:                   applied,
 		AsyncStorageWrites:        true,
 		MaxSizePerMsg:             maxAppendBytes,
-		MaxCommittedSizePerReady:  cfg.maxApplyBytes(),
+		MaxCommittedSizePerReady:  uint64(applyBytes),
 		MaxUncommittedEntriesSize: maxUncommittedBytes,
 		MaxInflightMsgs:           64,
 		MaxInflightBytes:          uint64(inflightBytes),
@@ -105,24 +104,3 @@ func (c *raftCore) applied() uint64 {
 	defer c.mu.Unlock()
 	return c.storage.applied
 }
-
-// bootstrapID is the raft ID of the node that bootstraps a cluster.
-const bootstrapID = 1
-
-// confState returns the raft configuration stored in the ledger. Until the first membership change,
-// the bootstrap node is the only voter. A node that has joined but has no state yet gets an empty
-// configuration.
-func confState(state *ledger.DiskLedger, id uint64) (*raftpb.ConfState, error) {
-	data := state.ConfState()
-	if applied, _ := state.Applied(); len(data) == 0 && (applied > 0 || id == bootstrapID) {
-		return &raftpb.ConfState{Voters: []uint64{bootstrapID}}, nil
-	}
-	cs := new(raftpb.ConfState)
-	if err := proto.Unmarshal(data, cs); err != nil {
-		return nil, fmt.Errorf("malformed raft configuration in ledger: %w", err)
-	}
-	return cs, nil
-}
-
-// campaign starts an election.
-func campaign(node *raft.RawNode) { _ = node.Campaign() }

@@ -3,6 +3,8 @@ package raftstore
 import (
 	"errors"
 	"fmt"
+	"syscall"
+	"time"
 
 	"github.com/quipudb/quipu/internal/ledger/pebblekv"
 	"github.com/quipudb/quipu/internal/raftstore/datadir"
@@ -21,6 +23,9 @@ var (
 	// errDiverged indicates that a majority of the voters has a different checksum, or that a peer has different entries.
 	errDiverged = errors.New("state has diverged from the other members")
 )
+
+// ErrRejected indicates that a join, removal or other membership operation is not allowed.
+var ErrRejected = errors.New("rejected")
 
 // markDiverged records a divergence in the data directory, and returns the error with which the store must
 // fail. Without the mark, a restarted node would serve its own counts until it noticed the divergence again.
@@ -43,42 +48,33 @@ func wrapCorruption(err error) error {
 	return err
 }
 
-// explainFailure is like wrapCorruption for an error that stops the store. It decides whether the node may resume,
-// needs a repair, or needs an operator.
-func (s *Store) explainFailure(err error) error {
-	if s.replica.dir == nil {
-		return wrapStartupError(s.cfg, err) // an error about NODE includes the remedy
-	}
-	if err = wrapCorruption(err); !errors.Is(err, ErrCorrupt) {
-		return err
-	}
-	if isReadError(err) {
-		if since, ok := s.repair.resumableSince(); ok {
-			return resumableError{err, since}
-		}
-	}
-	return explainCorruption(s.cfg, s.replica.node(), err)
+// isReadError reports whether err, a result of wrapCorruption, says only that the disk could not read some data.
+func isReadError(err error) bool {
+	return errors.Is(err, ErrCorrupt) && errors.Is(err, syscall.EIO) && !errors.Is(err, errDiverged)
 }
 
-// explainCorruption adds ErrRepairable to an error that matches ErrCorrupt, or the remedy if the node needs an operator.
-func explainCorruption(cfg *Config, node datadir.Node, err error) error {
-	if errors.Is(err, errDiverged) {
-		return fmt.Errorf("%w; this copy may hold writes that the others lack, so compare the copies before you replace it; "+
-			"quipu node rebuild --data %s keeps it in %s", err, cfg.Dir, datadir.BeforeRebuildDir)
-	}
-	if remedy := manualRemedy(cfg, node); remedy != "" {
-		return fmt.Errorf("%w; %s", err, remedy)
-	}
-	return fmt.Errorf("%w; %w", err, ErrRepairable)
+// resumableError is a read error after which the node may resume. It matches ErrRepairable.
+type resumableError struct {
+	Err   error
+	Since time.Time // of the first read error
 }
 
-// manualRemedy returns what an operator must do about corruption, or "" if the node can ask for a repair.
-func manualRemedy(cfg *Config, node datadir.Node) string {
-	switch {
-	case cfg.Transport == nil && len(node.Peers) > 0:
-		return "start the node with --peer, so that the other nodes can repair it"
-	case len(node.Peers) == 0 && (node.RaftID == bootstrapID || len(cfg.JoinAddrs) == 0):
-		return "no other node has a copy, so keep this directory and create a new one with quipu restore"
+func (e resumableError) Error() string { return e.Err.Error() }
+
+// Is reports whether target is ErrRepairable.
+func (e resumableError) Is(target error) bool { return target == ErrRepairable }
+
+func (e resumableError) Unwrap() error { return e.Err }
+
+// wrapStartupError is like wrapCorruption, for an error that occurs before the data directory is open.
+func wrapStartupError(cfg *Config, err error) error {
+	if err = wrapCorruption(err); isReadError(err) {
+		return resumableError{err, cfg.Now()}
 	}
-	return ""
+	return err
+}
+
+// isNoSpace reports whether a data directory update failed for lack of space and changed nothing.
+func isNoSpace(err error) bool {
+	return !errors.Is(err, datadir.ErrUnknown) && (errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT))
 }

@@ -43,7 +43,7 @@ func TestCorruptState(t *testing.T) {
 				addAll(s, names-300) // too few for a checkpoint
 				KillForTest(s)
 			}
-			corruptSSTables(t, fs, s.replica.dir.State())
+			corruptSSTables(t, fs, s.replica.Dir().State())
 			fatal := make(chan error, 1)
 			cfg.Fatal = func(err error) { fatal <- err }
 			s, err := Open(cfg)
@@ -89,7 +89,7 @@ func TestMissingFiles(t *testing.T) {
 			if err := s.Close(); err != nil {
 				t.Fatal(err)
 			}
-			if err := change(fs, s.replica.dir, sstables(t, fs, s.replica.dir.State())[0]); err != nil {
+			if err := change(fs, s.replica.Dir(), sstables(t, fs, s.replica.Dir().State())[0]); err != nil {
 				t.Fatal(err)
 			}
 			s, err := Open(testConfig(fs))

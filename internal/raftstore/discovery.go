@@ -41,16 +41,16 @@ func (d *discovery) step() time.Duration {
 		moved = d.membership.announce(r.ID, addr, "") || moved
 	}
 	if moved {
-		d.replica.mu.RLock()
-		defer d.replica.mu.RUnlock()
-		d.membership.refresh()
+		ref := d.replica.Acquire()
+		defer ref.Release()
+		d.membership.refresh(ref.Ledger)
 	}
 	return background.Never
 }
 
 // checkSplitCluster implements Store.CheckSplitCluster.
 func (d *discovery) checkSplitCluster(ctx context.Context) error {
-	if !d.membership.soleVoter.Load() {
+	if !d.membership.SoleVoter() {
 		return nil // only a sole voter can accept writes without reaching its peers
 	}
 	ctx, cancel := context.WithTimeout(ctx, commandTimeout)

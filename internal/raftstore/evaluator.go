@@ -42,12 +42,12 @@ type round struct {
 // that drive the pipeline also deliver raft's ticks and messages.
 type evaluator struct {
 	env
-	lifecycle  *lifecycle
 	replica    *replica
+	attached   *attachment
 	clock      *clock
 	membership *membership
 	inbox      *combiningQueue[raftInput]
-	driver     driver
+	driver     *pipeline
 	pauseApply sync.Locker // applier.paused
 
 	queue combiningQueue[*round]
@@ -79,18 +79,18 @@ func (e *evaluator) startRound(batches []heldBatch, index, term uint64) *round {
 }
 
 // inline reports whether the goroutines that drive the pipeline call process.
-func (e *evaluator) inline() bool { return e.membership.soleVoter.Load() }
+func (e *evaluator) inline() bool { return e.membership.SoleVoter() }
 
 func (e *evaluator) step() time.Duration {
-	e.replica.mu.RLock()
+	ref := e.replica.Acquire()
 	e.process()
-	e.replica.mu.RUnlock()
-	e.driver.drive()
+	ref.Release()
+	e.driver.Drive()
 	return background.Never
 }
 
 // process evaluates the queued rounds and reports whether there were any. All but the last are canceled.
-// The caller holds replica.mu for reading.
+// The caller holds a replica.Ref.
 func (e *evaluator) process() bool {
 	rounds := e.queue.claim()
 	if rounds == nil {
@@ -122,7 +122,7 @@ func (e *evaluator) evaluate(r *round) error {
 		return err
 	}
 	entries, calls := e.decode(r)
-	if err := e.replica.ledger.Evaluate(r.ctx, entries, e.cfg.Evaluator, maxGrowth(calls)); err != nil {
+	if err := e.attached.ledger.Evaluate(r.ctx, entries, e.cfg.Evaluator, maxGrowth(calls)); err != nil {
 		return err
 	}
 	e.encoded = e.encoded[:0]

@@ -1,7 +1,6 @@
 package raftstore
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"slices"
@@ -17,7 +16,6 @@ import (
 
 	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/ledger"
-	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/pool"
 	"github.com/quipudb/quipu/internal/store"
 	"github.com/quipudb/quipu/internal/testutil/poll"
@@ -123,11 +121,7 @@ func increment(id store.RequestID) store.Op {
 }
 
 // heldBatches returns the number of batches that wait for the next round.
-func (m *member) heldBatches() int {
-	m.replica.core.mu.Lock()
-	defer m.replica.core.mu.Unlock()
-	return len(m.pipeline.stepper.held.batches)
-}
+func (m *member) heldBatches() int { return m.pipeline.Stats().Held }
 
 // stableLeader prevents elections on a loaded machine.
 func stableLeader(cfg *Config) { cfg.ElectionTicks = 10_000 }
@@ -182,7 +176,7 @@ func TestHoldDuringEvaluation(t *testing.T) {
 	plain := submit(leader.pool, add("other", 1, store.RequestID{}))
 	for _, m := range c.nodes {
 		settings := ledger.Entry{Type: ledger.EntrySettings, Settings: ledger.Settings{RetentionMs: 1e6}}
-		m.pipeline.router.proposeIdempotent(ledger.AppendEntry(nil, &settings))
+		m.cluster.Router.proposeIdempotent(ledger.AppendEntry(nil, &settings))
 	}
 	c.expectTotal(0, c.nodes...) // also flushes the nodes' proposals, because messages arrive in order
 	resume()
@@ -192,7 +186,7 @@ func TestHoldDuringEvaluation(t *testing.T) {
 	if got := c.evaluator.calls.Load(); got != 2 {
 		t.Errorf("got %d evaluations, want 2", got)
 	}
-	if got := queryLedger(leader.replica, (*ledger.DiskLedger).Settings); got.RetentionMs != 1e6 {
+	if got := leader.replica.Current().Ledger.Settings(); got.RetentionMs != 1e6 {
 		t.Errorf("got %+v, want the settings of the held entry", got)
 	}
 }
@@ -203,7 +197,7 @@ func TestEntryBeforeEvaluatedBatch(t *testing.T) {
 	leader, followers := c.roles()
 	result, resume := c.pauseCall(followers[0], increment(store.RequestID{}))
 	entry := ledger.AppendEntry(nil, &ledger.Entry{Type: ledger.EntryTime})
-	leader.pipeline.stepper.inbox.put(raftInput{call: func(node *raft.RawNode) { _ = node.Propose(entry) }})
+	leader.pipeline.Call(func(node *raft.RawNode) { _ = node.Propose(entry) })
 	resume()
 	c.expect(result, 1)
 	c.expectTotal(1, c.nodes...)
@@ -245,7 +239,7 @@ func TestLeaderChangeBeforeProposal(t *testing.T) {
 
 // truncatePast writes until the nodes' logs no longer have the entries that lagging needs.
 func truncatePast(t *testing.T, nodes []*member, lagging *member) {
-	next := lagging.replica.log.LastIndex() + 1
+	next := lagging.replica.Current().Log.LastIndex() + 1
 	poll.Until(t, "the logs to be truncated", func() bool {
 		for i := range 20 {
 			<-submit(nodes[0].pool, add(fmt.Sprint(strings.Repeat("x", 200), i), 1, store.RequestID{}))
@@ -318,11 +312,11 @@ func TestCloseDuringEvaluation(t *testing.T) {
 	result, resume := c.pauseCall(others[0], increment(store.RequestID{}))
 	held := submit(old.pool, add("other", 1, store.RequestID{}))
 	poll.Until(t, "the add to be proposed", func() bool { return old.Stats().InFlight > 0 })
-	context.AfterFunc(old.pipeline.evaluator.ctx, resume)
+	old.Store.cfg.Background.(*namedTasks).onClose = resume // by then, the evaluation is canceled
 	if err := old.Close(); err != nil {
 		t.Fatal(err)
 	}
-	if got := <-held; got.Code != quipu.CodeUnknown && old.leader.isSelf.Load() {
+	if got := <-held; got.Code != quipu.CodeUnknown && old.cluster.Leader.IsSelf() {
 		t.Errorf("held add: got %v, want an unknown outcome", got.Code)
 	}
 	c.expect(result, 1)
@@ -376,67 +370,4 @@ func submitBatch(s *Store, ops ...store.Op) *store.Batch {
 	s.Submit(b, func(*store.Batch) { close(done) })
 	<-done
 	return b
-}
-
-// replyEvaluator returns a reply of the given size.
-type replyEvaluator int
-
-func (size replyEvaluator) Evaluate(dst []byte, _ string, _ *store.Call, _ store.Tx) ([]byte, bool) {
-	return append(dst, make([]byte, size)...), true
-}
-
-// TestRoundGrowth checks that a call may have the largest effects, and that an entry's growth is bounded and fits in
-// the space that a sole voter has reserved.
-func TestRoundGrowth(t *testing.T) {
-	t.Parallel()
-	const replyBytes = limit.EffectsBytes - 100
-	cfg := testConfig(vfs.NewMem())
-	cfg.Evaluator = replyEvaluator(replyBytes)
-	s := open(t, cfg)
-	defer s.Close()
-	reserved, reserve := 0, s.pipeline.proposer.reserveLog
-	s.pipeline.proposer.reserveLog = func(bytes int) error { reserved = bytes; return reserve(bytes) }
-	for calls, want := range map[int]int{1: 1, 40: maxRoundGrowth / replyBytes} {
-		before := s.Stats().WrittenBytes
-		b := submitBatch(s, slices.Repeat([]store.Op{increment(store.RequestID{})}, calls)...)
-		codes := make(map[quipu.Code]int)
-		for _, r := range b.Results {
-			codes[r.Code]++
-		}
-		if codes[quipu.CodeOK] != want || codes[quipu.CodeBusy] != calls-want {
-			t.Errorf("%d calls: got %v, want %d to succeed and the others to be busy", calls, codes, want)
-		}
-		if written := int(s.Stats().WrittenBytes - before); written > reserved {
-			t.Errorf("%d calls: wrote %d bytes, but reserved %d", calls, written, reserved)
-		}
-	}
-}
-
-// TestHoldQueue checks that the queue drops resent batches, restores their order, and is bounded.
-func TestHoldQueue(t *testing.T) {
-	batch := func(incarnation byte, sequence uint64, padding int) raftInput {
-		e := ledger.Entry{Type: ledger.EntryBatch, Incarnation: [16]byte{incarnation}, Sequence: sequence, Batch: new(store.Batch)}
-		return raftInput{forwarded: append(ledger.AppendEntry(nil, &e), make([]byte, padding)...)}
-	}
-	var q holdQueue
-	for _, in := range []raftInput{batch(1, 3, 0), batch(2, 1, 0), batch(1, 2, 0), batch(1, 3, 0), batch(1, 4, 0), batch(2, 1, 0)} {
-		if !q.add(in) {
-			t.Fatal("the queue rejected a small batch")
-		}
-	}
-	if !q.add(batch(3, 1, maxHeldBytes/2)) || q.add(batch(3, 2, maxHeldBytes/2)) {
-		t.Error("want only the first large batch to fit")
-	}
-	var got []string
-	for _, b := range q.takeBatches() {
-		got = append(got, fmt.Sprintf("%d:%d", b.incarnation[0], b.sequence))
-	}
-	if want := []string{"1:2", "1:3", "2:1", "1:4", "3:1"}; !slices.Equal(got, want) {
-		t.Errorf("got %v, want %v", got, want)
-	}
-	for i := range maxHeldOthers + 1 {
-		if held := q.add(raftInput{proposeOther: campaign}); held != (i < maxHeldOthers) {
-			t.Errorf("other proposal %d: got held=%v", i, held)
-		}
-	}
 }

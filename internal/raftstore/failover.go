@@ -27,8 +27,7 @@ type failover struct {
 	env
 	leader     *leaderState
 	membership *membership
-	inbox      *combiningQueue[raftInput]
-	driver     driver
+	raft       Raft
 
 	task background.Task
 
@@ -62,8 +61,8 @@ func (f *failover) connectionChanged(from uint64, connected bool) {
 func (f *failover) abandon(id uint64) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if id == f.leader.id.Load() {
-		f.lost = lostLeader{id: id, term: f.leader.term.Load(), at: f.cfg.Now()}
+	if id == f.leader.ID() {
+		f.lost = lostLeader{id: id, term: f.leader.Term(), at: f.cfg.Now()}
 		f.task.Wake()
 	}
 }
@@ -79,7 +78,7 @@ func (f *failover) step() time.Duration {
 		f.cancel(lost)
 		return 0
 	}
-	f.inbox.put(raftInput{call: func(node *raft.RawNode) {
+	f.raft.Call(func(node *raft.RawNode) {
 		switch st := node.BasicStatus(); {
 		case st.GetTerm() != lost.term, lost.ticks > 1 && st.Lead != raft.None:
 			f.cancel(lost) // an election has begun, or the leader is back
@@ -87,10 +86,10 @@ func (f *failover) step() time.Duration {
 			f.logger.Info("leader disconnected or degraded", "member", lost.id)
 			_ = node.ForgetLeader()
 		case candidates[(lost.ticks-2)%len(candidates)] == f.id:
-			campaign(node)
+			_ = node.Campaign()
 		}
-	}})
-	f.driver.drive()
+	})
+	f.raft.Drive()
 	return 0
 }
 

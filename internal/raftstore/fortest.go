@@ -1,22 +1,16 @@
 package raftstore
 
-import "errors"
-
 // These functions would be in export_test.go, but the simulation is in another package.
 
 // KillForTest simulates a crash. It releases the store's files and memory without completing batches or
 // writing a checkpoint.
 func KillForTest(s *Store) error {
-	killed := errors.New("the node was killed")
-	s.lifecycle.closing.Store(true)
-	s.lifecycle.failure.CompareAndSwap(nil, &killed)
-	s.pipeline.evaluator.stop()
+	s.lifecycle.kill()
+	s.pipeline.cancelCalls()
 	s.cfg.Background.Close()
-	s.replica.mu.Lock()
-	defer s.replica.mu.Unlock()
 	return s.replica.close()
 }
 
 // IsSoleVoterForTest reports whether s is its cluster's only voter. Unlike Store.Members, it takes no
 // lock, so a file system may call it during a write.
-func IsSoleVoterForTest(s *Store) bool { return s.membership.soleVoter.Load() }
+func IsSoleVoterForTest(s *Store) bool { return s.cluster.Membership.SoleVoter() }

@@ -18,7 +18,6 @@ import (
 // rejects this node. It is safe for concurrent use.
 type handshake struct {
 	env
-	lifecycle  *lifecycle
 	replica    *replica
 	membership *membership
 	peers      *peerTable
@@ -80,15 +79,15 @@ func (hs *handshake) hello(to uint64) []byte {
 	h := hello{
 		Cluster: node.Cluster, ID: node.RaftID, Name: node.Name, Peer: hs.cfg.PeerAddr, Version: ledger.MaxVersion,
 		Incarnations: []datadir.ID{node.Incarnation}, ConfirmedAt: node.ConfirmedAt, To: to,
-		SoleVoter: hs.membership.soleVoter.Load(),
+		SoleVoter: hs.membership.SoleVoter(),
 	}
 	h.Incarnations = append(h.Incarnations, node.Unconfirmed...)
-	hs.replica.mu.RLock()
-	h.LogEnd = hs.replica.log.LastIndex() + 1
-	spans, applied := hs.replica.ledger.Timeline()
+	ref := hs.replica.Acquire()
+	h.LogEnd = ref.Log.LastIndex() + 1
+	spans, applied := ref.Ledger.Timeline()
 	h.Timeline, h.Applied = spans.Encode(nil), applied
-	h.Timestamp = hs.replica.ledger.LastTimestamp()
-	hs.replica.mu.RUnlock()
+	h.Timestamp = ref.Ledger.LastTimestamp()
+	ref.Release()
 	data, err := json.Marshal(h)
 	if err != nil {
 		panic(err) // this type always marshals
@@ -111,8 +110,8 @@ func (hs *handshake) validate(data []byte) (from uint64, err error) {
 	if err := json.Unmarshal(data, &h); err != nil {
 		return 0, fmt.Errorf("malformed hello: %w", err)
 	}
-	hs.replica.mu.RLock()
-	defer hs.replica.mu.RUnlock()
+	ref := hs.replica.Acquire()
+	defer ref.Release()
 	if h.Cluster == (datadir.ID{}) {
 		return 0, errors.New(rejectStarting + ": the connecting node has not opened its data directory")
 	}
@@ -120,20 +119,20 @@ func (hs *handshake) validate(data []byte) (from uint64, err error) {
 		return 0, fmt.Errorf("%s: one node belongs to cluster %s and the other to %s; check the addresses given with --join",
 			rejectWrongCluster, cluster, h.Cluster)
 	}
-	if r, removed := hs.replica.ledger.Removed(h.ID); removed {
+	if r, removed := ref.Ledger.Removed(h.ID); removed {
 		reason := rejectRemoved
 		if r.Permanent {
 			reason = rejectRemovedPermanently
 		}
 		return 0, fmt.Errorf("%s: member %d (node %q) no longer belongs to the cluster", reason, h.ID, h.Name)
 	}
-	if version := hs.replica.ledger.Version(); h.Version < version {
+	if version := ref.Ledger.Version(); h.Version < version {
 		return 0, fmt.Errorf("%s: the cluster uses ledger version %d, but node %q supports at most %d; upgrade it to a newer release",
 			rejectOldVersion, version, h.Name, h.Version)
 	}
 	ledgerAddr := ""
-	localApplied, _ := hs.replica.ledger.Applied() // read first, so that the members are at least as recent
-	for _, m := range hs.replica.ledger.Members() {
+	localApplied, _ := ref.Ledger.Applied() // read first, so that the members are at least as recent
+	for _, m := range ref.Ledger.Members() {
 		knowsLatest := slices.Contains(h.Incarnations, datadir.ID(m.Incarnation))
 		switch {
 		case m.ID != h.ID:
@@ -156,26 +155,26 @@ func (hs *handshake) validate(data []byte) (from uint64, err error) {
 	}
 	// Accept unknown members and addresses, because the local ledger may be behind or empty.
 	if hs.membership.announce(h.ID, h.Peer, ledgerAddr) {
-		hs.membership.refresh()
+		hs.membership.refresh(ref.Ledger)
 	}
 	// An outdated DNS record can lead to a node that has taken over the recipient's IP address. The
 	// rejection makes the sender dial again, instead of keeping a connection to the wrong node.
 	if self := hs.replica.node(); h.To != self.RaftID {
 		return 0, fmt.Errorf("%s: the address of member %d leads to member %d (node %q)", rejectWrongRecipient, h.To, self.RaftID, self.Name)
 	}
-	if err := hs.compareTimelines(&h); err != nil {
+	if err := hs.compareTimelines(ref.Ledger, &h); err != nil {
 		return 0, err
 	}
 	return h.ID, nil
 }
 
 // compareTimelines rejects a peer that has a different entry at the last index that both nodes have applied. Raft would
-// mix the two logs, or replace one with a snapshot of the other. hs.replica.mu must be held.
+// mix the two logs, or replace one with a snapshot of the other.
 //
 // Timelines do not show which side was rolled back, so the rejection does not stop the peer. Otherwise one stale disk could
 // stop a healthy cluster. Instead, each node decides whether it must stop.
-func (hs *handshake) compareTimelines(h *hello) error {
-	local, applied := hs.replica.ledger.Timeline()
+func (hs *handshake) compareTimelines(l *ledger.DiskLedger, h *hello) error {
+	local, applied := l.Timeline()
 	if h.Applied == 0 || len(local) == 0 {
 		return nil
 	}
@@ -196,7 +195,7 @@ func (hs *handshake) compareTimelines(h *hello) error {
 		return nil
 	}
 	conflict := fmt.Sprintf("nodes %q and %q have committed different entries at index %d", h.Name, hs.cfg.NodeName, index)
-	if hs.yieldsTo(h) {
+	if hs.yieldsTo(l, h) {
 		hs.lifecycle.fail(fmt.Errorf("%w: %s", errDiverged, conflict))
 	}
 	return fmt.Errorf("%s: %s", rejectOtherTimeline, conflict)
@@ -205,11 +204,11 @@ func (hs *handshake) compareTimelines(h *hello) error {
 // yieldsTo reports whether this node must stop because its timeline conflicts with a peer's. The node with the older commits
 // stops, because the other is likely part of a running majority. A sole voter's recent commits are no sign of that: it may be
 // one disk that was restored to a time before the others joined.
-func (hs *handshake) yieldsTo(h *hello) bool {
-	if soleVoter := hs.membership.soleVoter.Load(); soleVoter != h.SoleVoter {
+func (hs *handshake) yieldsTo(l *ledger.DiskLedger, h *hello) bool {
+	if soleVoter := hs.membership.SoleVoter(); soleVoter != h.SoleVoter {
 		return soleVoter
 	}
-	return h.Timestamp > hs.replica.ledger.LastTimestamp()
+	return h.Timestamp > l.LastTimestamp()
 }
 
 // handleRejection records a peer's rejection, and fails the store if this node must not continue.

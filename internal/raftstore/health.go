@@ -31,17 +31,13 @@ import (
 // Safety does not depend on any of this. The monitor takes no lock that is held during disk I/O.
 type healthMonitor struct {
 	env
-	lifecycle *lifecycle
-	leader    *leaderState
-	disk      *diskMonitor
-	prober    *prober
-	reads     *readIndex       // supplies the applied index
-	problem   func() Condition // admission.problem
-	logBytes  *atomic.Uint64   // total bytes written to the log
-	stepDown  func()           // reconciler.stepDown
+	leader *leaderState
+	disk   *diskMonitor
+	prober *prober
+	node   MonitoredNode
 
 	task     background.Task
-	activity activityTracker             // tracks log writes
+	activity background.Activity         // tracks log writes
 	degraded atomic.Pointer[degradation] // nil unless the node has stepped aside
 
 	// Owned by the task.
@@ -103,6 +99,21 @@ const (
 	relapseWindow = time.Minute
 )
 
+// MonitoredNode connects a healthMonitor to the rest of its node. No function may wait for the disk.
+type MonitoredNode struct {
+	Applied  func() uint64    // returns the applied index
+	LogBytes func() uint64    // returns the total bytes written to the log
+	Problem  func() Condition // returns the node's condition, apart from its speed
+	StepDown func()           // starts to transfer leadership
+}
+
+// newHealthMonitor returns a monitor that must be started before the first log write on disk.
+func newHealthMonitor(e env, leader *leaderState, disk *diskMonitor, prober *prober, node MonitoredNode) *healthMonitor {
+	h := &healthMonitor{env: e, leader: leader, disk: disk, prober: prober, node: node}
+	disk.onWrite = h.recordWrite
+	return h
+}
+
 func (h *healthMonitor) start() {
 	h.dueAt = h.cfg.Now().Add(probeInterval)
 	h.task = h.cfg.Background.Start("health monitor", probeInterval, h.step)
@@ -110,9 +121,20 @@ func (h *healthMonitor) start() {
 
 // recordWrite ends the monitor's idle sleep.
 func (h *healthMonitor) recordWrite() {
-	if h.activity.record() {
+	if h.activity.Record() {
 		h.task.Wake()
 	}
+}
+
+// IsDegraded reports whether the node has stepped aside.
+func (h *healthMonitor) IsDegraded() bool { return h.degraded.Load() != nil }
+
+// FaultDuration returns for how long a degraded node has observed its fault, or 0 if it is not degraded.
+func (h *healthMonitor) FaultDuration() time.Duration {
+	if d := h.degraded.Load(); d != nil {
+		return d.faultAt.Sub(d.since)
+	}
+	return 0
 }
 
 // ready returns an error while the node is degraded.
@@ -152,7 +174,7 @@ func (h *healthMonitor) step() time.Duration {
 		suspect = h.checkCluster(now, disk) || suspect
 	}
 	delay := probeInterval
-	if !suspect && h.activity.trySleep() {
+	if !suspect && h.activity.TrySleep() {
 		delay = idleProbeInterval
 	}
 	h.dueAt = h.cfg.Now().Add(delay)
@@ -161,11 +183,11 @@ func (h *healthMonitor) step() time.Duration {
 
 // checkCluster compares this node with its peers, and reports whether it must keep doing so frequently.
 func (h *healthMonitor) checkCluster(now time.Time, disk diskSample) (suspect bool) {
-	logBytes := h.logBytes.Load()
+	logBytes := h.node.LogBytes()
 	slowLink := h.prober.sample(now, logBytes-h.lastLogBytes > busyLogBytes)
 	h.lastLogBytes = logBytes
 
-	applied, _ := h.reads.applied()
+	applied := h.node.Applied()
 	target := h.prober.peersApplied(now)
 	if target > 0 {
 		pushFront(h.peersApplied[:], target)
@@ -173,7 +195,7 @@ func (h *healthMonitor) checkCluster(now time.Time, disk diskSample) (suspect bo
 	// The current target is the lower one if the peer that was ahead has failed since.
 	lagging := applied < min(h.peersApplied[lagSteps-1], target)
 
-	condition := h.problem()
+	condition := h.node.Problem()
 	if condition == Starting {
 		h.diskDelays = window{} // catching up takes large writes, and the node is not ready anyway
 	} else {
@@ -182,11 +204,11 @@ func (h *healthMonitor) checkCluster(now time.Time, disk diskSample) (suspect bo
 	if condition == Healthy && h.degraded.Load() != nil {
 		condition = Degraded
 	}
-	if condition != Healthy && condition != Starting && h.leader.isSelf.Load() {
-		h.stepDown()
+	if condition != Healthy && condition != Starting && h.leader.IsSelf() {
+		h.node.StepDown()
 	}
 	own := nodeHealth{Condition: condition, DiskDelay: h.diskDelays.median()}
-	if h.leader.id.Load() != 0 {
+	if h.leader.ID() != 0 {
 		own.Applied = applied
 	}
 	h.prober.ping(now, own)

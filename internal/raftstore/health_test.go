@@ -19,8 +19,8 @@ func TestLagInApplyingLog(t *testing.T) {
 		defer m.stop()
 	}
 
-	behind.pipeline.applier.paused.Lock()
-	defer behind.pipeline.applier.paused.Unlock()
+	resume := PauseAppliesForTest(behind.pipeline)
+	defer resume()
 	do(t, ahead.pool, add("c", 1, store.RequestID{}))
 	poll.Until(t, "only the lagging node to step aside", func() bool {
 		m := ahead.Members()[0]

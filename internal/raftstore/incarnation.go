@@ -37,8 +37,8 @@ type incarnation struct {
 	membership *membership
 	router     *router
 
-	uid    datadir.ID  // the incarnation's random ID
-	active atomic.Bool // the begin entry has been applied
+	uid    datadir.ID
+	active atomic.Bool
 
 	mu     sync.Mutex
 	data   []byte // the encoded begin entry; nil once applied
@@ -46,14 +46,23 @@ type incarnation struct {
 	index  uint64 // index of the applied begin entry; 0 once confirmed
 }
 
+// beginResendDelay is how long the node waits for its begin entry before it proposes it again.
+const beginResendDelay = 500 * time.Millisecond
+
+// UID returns the incarnation's random ID, which is zero before Begin.
+func (inc *incarnation) UID() datadir.ID { return inc.uid }
+
+// Active reports whether the begin entry has been applied.
+func (inc *incarnation) Active() bool { return inc.active.Load() }
+
 // begin records a new incarnation in the data directory and proposes its begin entry.
 func (inc *incarnation) begin() error {
-	id, err := inc.replica.dir.BeginIncarnation()
+	id, err := inc.replica.Dir().BeginIncarnation()
 	if err != nil {
 		return err
 	}
 	inc.uid = id
-	node := inc.replica.dir.Node()
+	node := inc.replica.node()
 	e := ledger.Entry{
 		Type: ledger.EntryBegin, Incarnation: id, Node: inc.cfg.NodeName, Timestamp: inc.clock.timestamp(),
 		Member:            ledger.Member{ID: inc.id, Peer: inc.cfg.PeerAddr, HTTP: inc.cfg.HTTPAddr, RESP: inc.cfg.RESPAddr},
@@ -72,11 +81,11 @@ func (inc *incarnation) propose() {
 	now := inc.cfg.Now()
 	inc.mu.Lock()
 	data := inc.data
-	if data == nil || now.Sub(inc.sentAt) < minResendDelay {
+	if data == nil || now.Sub(inc.sentAt) < beginResendDelay {
 		inc.mu.Unlock()
 		return
 	}
-	if inc.leader.id.Load() != 0 {
+	if inc.leader.ID() != 0 {
 		inc.sentAt = now
 	}
 	inc.mu.Unlock()
@@ -85,7 +94,7 @@ func (inc *incarnation) propose() {
 
 // handleBeginEntry is called for each applied begin entry that has this node's name. It returns an
 // error if this incarnation has been superseded or rejected.
-func (inc *incarnation) handleBeginEntry(e *ledger.Entry, status store.ApplyStatus) error {
+func (inc *incarnation) handleBeginEntry(l *ledger.DiskLedger, e *ledger.Entry, status store.ApplyStatus) error {
 	isCurrent := inc.uid == datadir.ID(e.Incarnation)
 	switch {
 	case !isCurrent && status == store.Applied && inc.active.Load():
@@ -93,13 +102,23 @@ func (inc *incarnation) handleBeginEntry(e *ledger.Entry, status store.ApplyStat
 	case !isCurrent || status == store.Duplicate && inc.active.Load():
 		return nil
 	case status == store.Fenced:
-		if _, removed := inc.replica.ledger.Removed(inc.id); removed {
+		if _, removed := l.Removed(inc.id); removed {
 			return ErrRemoved
 		}
 		return fmt.Errorf("%w: the cluster has recorded a later start of node %q; run quipu node rebuild", ErrStaleDataDir, e.Node)
 	}
 	inc.activate(e.Index)
 	return nil
+}
+
+// handleSnapshot activates the incarnation if a newly installed ledger includes its begin entry.
+// This node will never apply that entry.
+func (inc *incarnation) handleSnapshot(l *ledger.DiskLedger) {
+	for _, known := range l.Incarnations() {
+		if known.ID == inc.uid && !known.Ended {
+			inc.activate(known.Index)
+		}
+	}
 }
 
 // activate records that the begin entry was applied at index.
@@ -127,10 +146,10 @@ func (inc *incarnation) confirm() error {
 	if index == 0 {
 		return nil
 	}
-	inc.replica.mu.RLock()
-	defer inc.replica.mu.RUnlock()
+	ref := inc.replica.Acquire()
+	defer ref.Release()
 	repairCluster := inc.replica.node().RepairCluster
-	err := inc.replica.dir.ConfirmIncarnation(inc.uid, index)
+	err := inc.replica.Dir().ConfirmIncarnation(inc.uid, index)
 	if inc.replica.node().RepairCluster != repairCluster {
 		inc.logger.Info("repair finished")
 	}
@@ -144,13 +163,24 @@ func (inc *incarnation) confirm() error {
 	if err != nil {
 		return fmt.Errorf("confirm incarnation: %w", err)
 	}
-	if inc.membership.soleMember.Load() && inc.replica.ledger.Version() < ledger.MaxVersion {
+	if inc.membership.SoleMember() && ref.Ledger.Version() < ledger.MaxVersion {
 		e := ledger.Entry{Type: ledger.EntryVersion, Timestamp: inc.clock.timestamp(), Version: ledger.MaxVersion}
 		inc.router.proposeIdempotent(ledger.AppendEntry(nil, &e))
 	}
-	if want := inc.cfg.overrideSettings(inc.replica.ledger.Settings()); inc.replica.ledger.Settings() != want {
+	if want := overrideSettings(inc.cfg, ref.Ledger.Settings()); ref.Ledger.Settings() != want {
 		e := ledger.Entry{Type: ledger.EntrySettings, Timestamp: inc.clock.timestamp(), Settings: want}
 		inc.router.proposeIdempotent(ledger.AppendEntry(nil, &e))
 	}
 	return nil
+}
+
+// overrideSettings returns settings with the configured, nonzero values applied.
+func overrideSettings(c *Config, settings ledger.Settings) ledger.Settings {
+	if c.RequestIDRetention != 0 {
+		settings.RetentionMs = c.RequestIDRetention.Milliseconds()
+	}
+	if c.MaxClockSkew != 0 {
+		settings.MaxClockSkewMs = c.MaxClockSkew.Milliseconds()
+	}
+	return settings
 }

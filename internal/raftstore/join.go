@@ -94,10 +94,7 @@ func (h *StartupHandler) cluster() (datadir.ID, error) {
 	return node.Cluster, nil
 }
 
-const (
-	joinRetryInterval = 200 * time.Millisecond
-	commandTimeout    = 2 * time.Second
-)
+const joinRetryInterval = 200 * time.Millisecond
 
 // Join obtains the Identity for an empty data directory, to be passed to Open in Config.Identity. It
 // asks the nodes at addrs to add this node until one does, the request is rejected (ErrRejected) or
@@ -147,30 +144,6 @@ func Join(ctx context.Context, cfg Config, addrs []string, bootstrap bool) (Iden
 	return identity, err
 }
 
-// checkExpectedCluster returns an error if the node would end up in a cluster other than
-// cfg.ExpectedCluster. joining is the cluster that the node enters if its data directory is empty,
-// or zero for a new one. Call it before datadir.Open, which modifies the directory.
-func checkExpectedCluster(cfg *Config, joining datadir.ID) error {
-	expected := cfg.ExpectedCluster
-	if expected == (datadir.ID{}) {
-		return nil
-	}
-	node, err := datadir.Read(cfg.FS, cfg.Dir)
-	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return wrapStartupError(cfg, err)
-	}
-	if found := cmp.Or(node.Cluster, node.RepairCluster); found != (datadir.ID{}) && found != expected {
-		return fmt.Errorf("%w: data directory %s belongs to cluster %s, but --expected-cluster is %s; "+
-			"check which is the current one", ErrRejected, cfg.Dir, found, expected)
-	}
-	if hasData := node.Ready && !node.Leaving; !hasData && joining != expected {
-		return fmt.Errorf("%w: data directory %s has no data of the expected cluster %s; "+
-			"check --data and --join, or restore a backup if all data is lost",
-			ErrRejected, cfg.Dir, expected)
-	}
-	return nil
-}
-
 // wasMember reports whether a new data directory has left a cluster.
 func wasMember(node datadir.Node) bool {
 	return len(node.Peers) > 0 || node.RepairCluster != datadir.ID{}
@@ -206,16 +179,6 @@ func Rebuild(path, name string) error {
 	}
 	return dir.Leave()
 }
-
-// Identity identifies a cluster and a member of it. Open uses it only to initialize an empty data
-// directory. In that case, the zero value makes Open bootstrap a new cluster.
-type Identity struct {
-	Cluster datadir.ID
-	ID      uint64 // raft ID
-}
-
-// bootstrapIdentity returns the Identity of the first member of a new cluster.
-func bootstrapIdentity() Identity { return Identity{datadir.NewID(), bootstrapID} }
 
 const lostDataRemedy = "if the cluster's data is lost, " +
 	"recover from a surviving node or restore a backup"

@@ -1,6 +1,7 @@
 package raftstore
 
 import (
+	"errors"
 	"fmt"
 	"sync/atomic"
 )
@@ -8,12 +9,27 @@ import (
 // lifecycle records whether the store has failed or is closing. It is safe for concurrent use.
 type lifecycle struct {
 	cfg       *Config
-	explain   func(error) error // Store.explainFailure
-	onFailure func()            // halts the pipeline
+	explain   func(error) error
+	onFailure func()
 
 	failure atomic.Pointer[error] // set once; the store serves nothing afterwards
 	closing atomic.Bool
-	blocked chan error // receives the error passed to abandon, so that Open can return
+	blocked chan error
+}
+
+// newLifecycle returns the lifecycle of a running store. At its failure, explain adds the remedy to
+// the error, and onFailure must stop all writing.
+func newLifecycle(cfg *Config, explain func(error) error, onFailure func()) *lifecycle {
+	return &lifecycle{cfg: cfg, explain: explain, onFailure: onFailure, blocked: make(chan error, 1)}
+}
+
+// beginClose marks the store as closing. It returns false if that has already happened.
+func (l *lifecycle) beginClose() bool { return !l.closing.Swap(true) }
+
+// kill marks the store as failed and closing, but notifies nobody. It simulates a crash.
+func (l *lifecycle) kill() {
+	l.closing.Store(true)
+	l.failure.CompareAndSwap(nil, new(errors.New("the node was killed")))
 }
 
 // stopped reports whether the store has failed or is closing.
@@ -48,6 +64,9 @@ func (l *lifecycle) abandon(err error) {
 	default:
 	}
 }
+
+// abandoned receives the first error that is passed to Abandon.
+func (l *lifecycle) abandoned() <-chan error { return l.blocked }
 
 // failAndBlock handles a fatal error from Pebble. It never returns, because Pebble must not continue.
 func (l *lifecycle) failAndBlock(err error) {

@@ -35,7 +35,7 @@ func TestLargeLogVolume(t *testing.T) {
 	for i := range opsPerBatch {
 		ops = append(ops, add(fmt.Sprintf("%0*d", nameBytes, i), 1, store.RequestID{}))
 	}
-	for i := range int64(3 * s.cfg.maxApplyBytes() / (opsPerBatch * nameBytes)) {
+	for i := range s.cfg.ApplyQueueBytes * 3 / 4 / (opsPerBatch * nameBytes) {
 		if r := do(t, p, ops...); r[0].Value != quipu.Int(i+1) {
 			t.Fatalf("add: got %+v, want value %d", r[0], i+1)
 		}

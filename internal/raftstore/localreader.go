@@ -22,7 +22,7 @@ type localReader struct {
 
 // staleness returns an upper bound on how far the local ledger is behind the cluster.
 func (r *localReader) staleness() time.Duration {
-	if r.membership.soleMember.Load() || r.cfg.Transport == nil {
+	if r.membership.SoleMember() || r.cfg.Transport == nil {
 		return 0
 	}
 	now := r.cfg.Now()
@@ -32,11 +32,11 @@ func (r *localReader) staleness() time.Duration {
 		// No leader has been seen since startup. The ledger has every write that was acknowledged
 		// before the timestamp of its last entry. Only the wall clock knows the downtime, but it may be
 		// behind log time.
-		r.replica.mu.RLock()
-		l := r.replica.ledger
+		ref := r.replica.Acquire()
+		l := ref.Ledger
 		elapsed := time.Duration(r.clock.timestamp()-l.LastTimestamp()) * time.Millisecond
 		age = max(now.Sub(time.UnixMilli(l.LogTime())), elapsed)
-		r.replica.mu.RUnlock()
+		ref.Release()
 	}
 	// A partitioned leader takes up to two election timeouts to step down. A failover can replace it at
 	// the very start of that time.
@@ -54,12 +54,12 @@ func readLocal[T any](r *localReader, read func(*ledger.DiskLedger) (T, error)) 
 	if err := r.timekeeper.checkDowntime(); err != nil {
 		return zero, err
 	}
-	r.replica.mu.RLock()
-	defer r.replica.mu.RUnlock()
-	if applied, _ := r.replica.ledger.Applied(); applied == 0 {
+	ref := r.replica.Acquire()
+	defer ref.Release()
+	if applied, _ := ref.Ledger.Applied(); applied == 0 {
 		return zero, errNoStateYet
 	}
-	result, err := read(r.replica.ledger)
+	result, err := read(ref.Ledger)
 	if corrupt, _ := pebblekv.ClassifyCorruption(err); corrupt {
 		err = errCorruptRead // the log names the file
 	}
@@ -71,10 +71,10 @@ func (r *localReader) TryRead(ops []store.Op, results []store.Result) bool {
 	if r.timekeeper.checkDowntime() != nil {
 		return false
 	}
-	r.replica.mu.RLock()
-	defer r.replica.mu.RUnlock()
-	applied, _ := r.replica.ledger.Applied()
-	return applied > 0 && r.replica.ledger.TryRead(r.clock.timestamp(), ops, results)
+	ref := r.replica.Acquire()
+	defer ref.Release()
+	applied, _ := ref.Ledger.Applied()
+	return applied > 0 && ref.Ledger.TryRead(r.clock.timestamp(), ops, results)
 }
 
 // Read implements store.Reader.

@@ -2,21 +2,26 @@ package raftstore
 
 import (
 	"cmp"
+	"fmt"
 	"maps"
 	"slices"
 	"sync"
 	"sync/atomic"
+
+	"go.etcd.io/raft/v3/raftpb"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/quipudb/quipu/internal/ledger"
 )
 
 // membership caches the cluster configuration that is stored in the ledger, and passes the peers'
 // addresses on to the transport and the data directory. It is safe for concurrent use.
 type membership struct {
 	env
-	lifecycle *lifecycle
-	replica   *replica
+	replica *replica
 
-	soleVoter        atomic.Bool              // this node is the only voter; there may be learners
-	soleMember       atomic.Bool              // there are no other members at all
+	soleVoter        atomic.Bool
+	soleMember       atomic.Bool
 	connecting       atomic.Bool              // the transport may open connections
 	unsavedPeerAddrs atomic.Pointer[[]string] // peer addresses that savePeerAddrs has yet to write
 
@@ -29,22 +34,27 @@ type membership struct {
 	announced map[uint64]string
 }
 
-// refresh reloads the configuration from the ledger and updates the transport. The
-// caller must keep the ledger from being replaced, normally by holding replica.mu.
-func (ms *membership) refresh() {
+// SoleVoter reports whether this node is the only voter. There may be learners.
+func (ms *membership) SoleVoter() bool { return ms.soleVoter.Load() }
+
+// SoleMember reports whether there are no other members at all.
+func (ms *membership) SoleMember() bool { return ms.soleMember.Load() }
+
+// refresh reloads the configuration from the ledger and updates the transport.
+func (ms *membership) refresh(l *ledger.DiskLedger) {
 	ms.refreshMu.Lock()
 	defer ms.refreshMu.Unlock()
-	cs, err := confState(ms.replica.ledger, ms.id)
+	cs, err := confState(l, ms.id)
 	if err != nil {
 		ms.lifecycle.fail(err)
 		return
 	}
-	members := ms.replica.ledger.Members()
+	members := l.Members()
 	ms.mu.Lock()
 	addrs := maps.Clone(ms.announced)
 	ms.mu.Unlock()
 	maps.DeleteFunc(addrs, func(id uint64, _ string) bool {
-		_, removed := ms.replica.ledger.Removed(id)
+		_, removed := l.Removed(id)
 		return removed
 	})
 	var peerAddrs []string
@@ -77,7 +87,7 @@ func (ms *membership) savePeerAddrs() {
 	if addrs := ms.unsavedPeerAddrs.Swap(nil); addrs != nil {
 		voters := ms.voterIDs()
 		needed := len(voters) < 3 && slices.Contains(voters, ms.id) // a majority of one or two voters is all of them
-		err := ms.replica.dir.SetPeers(*addrs, needed)
+		err := ms.replica.Dir().SetPeers(*addrs, needed)
 		switch {
 		case isNoSpace(err):
 			ms.unsavedPeerAddrs.CompareAndSwap(nil, addrs) // retry at the next tick
@@ -87,12 +97,15 @@ func (ms *membership) savePeerAddrs() {
 	}
 }
 
+// Saved reports whether savePeerAddrs has nothing to do.
+func (ms *membership) Saved() bool { return ms.unsavedPeerAddrs.Load() == nil }
+
 // startConnecting lets the transport connect to the peers. Only the first call has an effect.
 func (ms *membership) startConnecting() {
 	if !ms.connecting.Swap(true) {
-		ms.replica.mu.RLock()
-		ms.refresh()
-		ms.replica.mu.RUnlock()
+		ref := ms.replica.Acquire()
+		ms.refresh(ref.Ledger)
+		ref.Release()
 	}
 }
 
@@ -124,4 +137,19 @@ func (ms *membership) linkedIDs() []uint64 {
 	ms.mu.Lock()
 	defer ms.mu.Unlock()
 	return ms.linked
+}
+
+// confState returns the raft configuration stored in the ledger. Until the first membership change,
+// the bootstrap node is the only voter. A node that has joined but has no state yet gets an empty
+// configuration.
+func confState(state *ledger.DiskLedger, id uint64) (*raftpb.ConfState, error) {
+	data := state.ConfState()
+	if applied, _ := state.Applied(); len(data) == 0 && (applied > 0 || id == bootstrapID) {
+		return &raftpb.ConfState{Voters: []uint64{bootstrapID}}, nil
+	}
+	cs := new(raftpb.ConfState)
+	if err := proto.Unmarshal(data, cs); err != nil {
+		return nil, fmt.Errorf("malformed raft configuration in ledger: %w", err)
+	}
+	return cs, nil
 }

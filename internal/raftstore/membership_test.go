@@ -30,7 +30,7 @@ func TestPartitionedNode(t *testing.T) {
 	}()
 	victim := nodes[2]
 	victim.endpoint.setPartitioned(true)
-	poll.Until(t, "the node to lose its leader", func() bool { return victim.leader.id.Load() == 0 })
+	poll.Until(t, "the node to lose its leader", func() bool { return victim.cluster.Leader.ID() == 0 })
 	if r := do(t, victim.pool, add("c", 1, store.RequestID{})); r[0].Code != quipu.CodeNoMajority {
 		t.Errorf("add: got %v, want %v", r[0].Code, quipu.CodeNoMajority)
 	}
@@ -113,7 +113,7 @@ func TestRollback(t *testing.T) {
 	failed := make(chan error, 1)
 	cfg.Fatal = func(err error) { failed <- err }
 	m := net.start(t, cfg, "n1")
-	poll.Until(t, "three voters", func() bool { return len(nodes[0].replica.raftStatus().Config.Voters[0]) == 3 && m.Ready() == nil })
+	poll.Until(t, "three voters", func() bool { return len(nodes[0].pipeline.raftStatus().Config.Voters[0]) == 3 && m.Ready() == nil })
 	do(t, m.pool, add("c", 1, store.RequestID{}))
 	old := m.cfg.FS.(crashFS).Crash()
 	for range 5 {
@@ -151,13 +151,13 @@ func TestLateSurvivor(t *testing.T) {
 		if nodes[0].Ready() == nil {
 			do(t, nodes[0].pool, add("other", 1, store.RequestID{}))
 		}
-		return min(nodes[0].firstLogIndex(), nodes[1].firstLogIndex()) > lost+10
+		return min(nodes[0].replica.firstIndex(), nodes[1].replica.firstIndex()) > lost+10
 	})
 	for _, m := range restored {
 		m.stop()
 		m.restart(t)
 		defer m.stop()
-		poll.Until(t, "a new incarnation", m.incarnation.confirmed)
+		poll.Until(t, "a new incarnation", m.cluster.Incarnation.confirmed)
 	}
 
 	survivor.restart(t)
@@ -169,12 +169,6 @@ func TestLateSurvivor(t *testing.T) {
 	if applied := survivor.reads.lastApplied(); applied > lost+10 {
 		t.Errorf("the survivor has applied entry %d, want it to stay near %d", applied, lost)
 	}
-}
-
-func (m *member) firstLogIndex() uint64 {
-	m.replica.mu.RLock()
-	defer m.replica.mu.RUnlock()
-	return m.replica.log.FirstIndex()
 }
 
 // TestSoleVoterRolledBack restores a node to a time when it could commit alone. It must stop, and the others must not.
@@ -189,7 +183,7 @@ func TestSoleVoterRolledBack(t *testing.T) {
 		defer last.stop()
 	}
 	poll.Until(t, "three voters", func() bool {
-		config := last.replica.raftStatus().Config
+		config := last.pipeline.raftStatus().Config
 		return len(config.Voters[0]) == 3 && len(config.Voters[1]) == 0 && last.Ready() == nil
 	})
 	first.crash(t)
@@ -225,17 +219,17 @@ func TestLeaderLacksCommittedEntry(t *testing.T) {
 			m := nodes[2]
 			m.restart(t) // alone, so that it applies no further entry
 			defer m.stop()
-			poll.Until(t, "the log to be replayed", func() bool { return m.reads.lastApplied() == m.replica.raftStatus().GetCommit() })
+			poll.Until(t, "the log to be replayed", func() bool { return m.reads.lastApplied() == m.pipeline.raftStatus().GetCommit() })
 			index, term := m.reads.applied()
-			receive := func(msg *message) {
+			receive := func(msg *raftpb.Message) {
 				msg.From, msg.To = new(nodes[0].id), new(m.id)
 				data, _ := proto.Marshal(msg)
 				m.Receive(nodes[0].id, kindRaft, data, false)
 			}
 			nodeTerm := term + uint64(c.nodeTerm)
-			receive(&message{Type: raftpb.MsgHeartbeat.Enum(), Term: &nodeTerm})
-			poll.Until(t, "the node to learn its term", func() bool { return m.leader.term.Load() >= nodeTerm })
-			receive(&message{
+			receive(&raftpb.Message{Type: raftpb.MsgHeartbeat.Enum(), Term: &nodeTerm})
+			poll.Until(t, "the node to learn its term", func() bool { return m.cluster.Leader.Term() >= nodeTerm })
+			receive(&raftpb.Message{
 				Type: raftpb.MsgApp.Enum(), Term: new(term + uint64(c.leaderTerm)),
 				Index: new(index + uint64(c.prevIndex)), LogTerm: new(term + uint64(c.prevTerm)),
 				Entries: []*raftpb.Entry{{Index: new(index + uint64(c.prevIndex) + 1), Term: new(term + uint64(c.entryTerm))}},
@@ -340,16 +334,16 @@ func TestSnapshotResetsLeader(t *testing.T) {
 	source, follower := nodes[0], nodes[2]
 	follower.endpoint.setPartitioned(true)
 	poll.Until(t, "the majority to have a leader", func() bool { return leaderIndex(nodes[:2]) >= 0 })
-	poll.Until(t, "the node to lose its leader", func() bool { return follower.leader.id.Load() == 0 })
+	poll.Until(t, "the node to lose its leader", func() bool { return follower.cluster.Leader.ID() == 0 })
 	do(t, source.pool, add("c", 1, store.RequestID{}))
 	if err := source.checkpoints.checkpoint(); err != nil {
 		t.Fatal(err)
 	}
-	index, term, err := source.replica.ledger.Snapshot("snapshot")
+	index, term, err := source.replica.Current().Ledger.Snapshot("snapshot")
 	if err != nil {
 		t.Fatal(err)
 	}
-	path, err := follower.replica.dir.NewState()
+	path, err := follower.replica.Dir().NewState()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -357,12 +351,11 @@ func TestSnapshotResetsLeader(t *testing.T) {
 		t.Fatalf("copy snapshot: got %v, %v; want true, nil", ok, err)
 	}
 
-	follower.leader.id.Store(source.id) // pretend that the leader is still known
-	follower.leader.lostAt.Store(nil)
+	follower.cluster.Leader.Set(source.id, false /* isSelf */) // pretend that the leader is still known
 	if err := follower.installSnapshot(path, index, term); err != nil {
 		t.Fatal(err)
 	}
-	if follower.leader.lostAt.Load() == nil {
+	if follower.cluster.Leader.ID() != 0 {
 		t.Error("the node still has a leader after installing a snapshot")
 	}
 }
@@ -380,7 +373,7 @@ func TestSoleVoterReadsLearnerWrites(t *testing.T) {
 	}()
 	do(t, voter.pool, add("c", 1, store.RequestID{}))
 	get := []store.Op{{Kind: store.OpGet, Tenant: quipu.DefaultTenant, Name: "c"}}
-	poll.Until(t, "an idle applier", voter.pipeline.applier.queue.claimIfIdle) // the claim blocks further applies
+	resume := PauseAppliesForTest(voter.pipeline)
 	if r := do(t, learner.pool, add("c", 1, store.RequestID{})); r[0].Value != quipu.Int(2) {
 		t.Errorf("add: got %+v, want value 2", r[0])
 	}
@@ -396,8 +389,7 @@ func TestSoleVoterReadsLearnerWrites(t *testing.T) {
 		}
 		read <- results[0].Value.Floor()
 	})
-	voter.pipeline.applier.queue.release()
-	voter.pipeline.wake()
+	resume()
 	if value := <-read; value != 2 {
 		t.Errorf("read after WhenCurrent: got %d, want 2", value)
 	}
@@ -443,58 +435,5 @@ func TestRebuildInTwoNodeCluster(t *testing.T) {
 	}
 	if err := Rebuild(nodes[1].cfg.Dir, "n2"); err != nil {
 		t.Errorf("Rebuild of the learner: %v", err)
-	}
-}
-
-// TestRepeatedManifestRequest checks that a member that repeats its manifest request can continue with
-// either response, and gets a new session if it starts over later.
-func TestRepeatedManifestRequest(t *testing.T) {
-	s := open(t, testConfig(vfs.NewMem()))
-	defer s.Close()
-	if err := s.checkpoints.checkpoint(); err != nil {
-		t.Fatal(err)
-	}
-	var manifests [2]*chunkHeader
-	for i := range manifests {
-		var err error
-		if manifests[i], _, err = s.server.respond(2, fetchRequest{}, time.Now()); err != nil {
-			t.Fatal(err)
-		}
-	}
-	for i, header := range manifests {
-		c, _, err := s.server.respond(2, fetchRequest{Session: header.Session}, time.Now())
-		if err != nil || c.SessionLost {
-			t.Errorf("manifest %d: got %v, %v; want a chunk", i+1, c, err)
-		}
-	}
-	if next, _, err := s.server.respond(2, fetchRequest{}, time.Now()); err != nil || next.Session == manifests[1].Session {
-		t.Errorf("restarted transfer: got %v, %v; want a new session", next, err)
-	}
-}
-
-// TestQueuedReadsNeedNoExtraDrive checks that a goroutine that completes reads also sends the read
-// index request for the queued reads. Another goroutine may not drive the pipeline for a long time.
-func TestQueuedReadsNeedNoExtraDrive(t *testing.T) {
-	cfg := testConfig(vfs.NewMem())
-	cfg.Background = noopRunner{} // a background task could take over part of the work
-	s := open(t, cfg)
-	defer s.Close()
-	results := make(chan error, 2)
-	done := func(err error) { results <- err }
-	deadline := time.Now().Add(time.Minute)
-	s.reads.mu.Lock()
-	s.reads.awaitingApply = []*pendingRead{{deadline: deadline, done: done}}
-	s.reads.queued = []*pendingRead{{deadline: deadline, done: done}}
-	s.reads.mu.Unlock()
-	s.pipeline.drive()
-	for range 2 {
-		select {
-		case err := <-results:
-			if err != nil {
-				t.Error(err)
-			}
-		default:
-			t.Fatal("a read is still pending after drive returned")
-		}
 	}
 }

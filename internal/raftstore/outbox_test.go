@@ -1,13 +1,9 @@
 package raftstore
 
 import (
-	"sync/atomic"
 	"testing"
 	"time"
 
-	"github.com/cockroachdb/pebble/v2/vfs"
-
-	"github.com/quipudb/quipu/internal/ledger"
 	"github.com/quipudb/quipu/internal/store"
 )
 
@@ -56,39 +52,6 @@ func TestDrainSkipsBatchBeingApplied(t *testing.T) {
 	o.cancelApply()
 	if got := o.drain(); len(got) != 1 || got[0] != second || o.inFlight() != 0 {
 		t.Fatalf("drain: got %d proposals, want only the second", len(got))
-	}
-}
-
-// TestResendDuringEncoding checks that a concurrent resend never sees a batch that has a sequence
-// number but is not yet encoded.
-func TestResendDuringEncoding(t *testing.T) {
-	var hook atomic.Pointer[func()]
-	cfg := testConfig(vfs.NewMem())
-	cfg.Now = func() time.Time { // a hook that runs at every stage of a batch
-		if f := hook.Load(); f != nil {
-			(*f)()
-		}
-		return time.Now()
-	}
-	s := open(t, cfg)
-	defer s.Close()
-	p := newPool(t, s)
-	defer p.Close()
-	do(t, p, add("first", 1, store.RequestID{})) // leaves stale bytes in the reused buffer
-	want, sent := s.pipeline.proposer.outbox.lastSeq+1, 0
-	resend := func() {
-		for _, entry := range s.pipeline.proposer.outbox.takeResends(time.Now().Add(time.Hour)) {
-			sent++
-			if _, number, _, ok := ledger.PeekBatch(entry.data); !ok || number != want {
-				t.Errorf("resent batch: got sequence number %d (valid: %v), want %d", number, ok, want)
-			}
-		}
-	}
-	hook.Store(&resend)
-	do(t, p, add("second", 1, store.RequestID{}))
-	hook.Store(nil)
-	if sent == 0 {
-		t.Error("test setup: nothing was resent")
 	}
 }
 

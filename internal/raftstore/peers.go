@@ -6,6 +6,9 @@ import (
 	"time"
 )
 
+// aliveTimeout is how long a member counts as alive after its last message.
+const aliveTimeout = 3 * time.Second
+
 // peerTable records when each peer was last seen and what it last reported. It is safe for
 // concurrent use.
 type peerTable struct {
@@ -18,6 +21,26 @@ type peerTable struct {
 	// leaderSeenAt is when the leader's last append or heartbeat arrived. Other messages do not count,
 	// because a restarted former leader sends those too.
 	leaderSeenAt time.Time
+}
+
+// statusReport is the message that every member periodically sends to all others, independently of
+// raft's heartbeats. It is encoded as JSON so that different releases can interoperate.
+type statusReport struct {
+	// WallClock and Timestamp are the results of clock.report, in milliseconds since the Unix epoch.
+	WallClock int64 `json:"wall"`
+	Timestamp int64 `json:"timestamp,omitempty"`
+
+	Applied  uint64 `json:"applied"`
+	Fetching bool   `json:"fetching,omitempty"` // a snapshot transfer is running
+	IsLeader bool   `json:"leads,omitempty"`
+	// Checksum is the ledger's running checksum at ChecksumIndex, the latest index chosen by the
+	// leader.
+	ChecksumIndex uint64 `json:"check,omitempty"`
+	Checksum      uint64 `json:"sum,omitempty"`
+	Version       uint64 `json:"version"` // newest ledger version that the sender supports
+	Build         string `json:"build,omitempty"`
+
+	Lag uint64 `json:"-"` // committed entries that the sender was missing; computed by the receiver
 }
 
 func newPeerTable(e env, leader *leaderState) *peerTable {
@@ -86,7 +109,7 @@ func (p *peerTable) leaderSilentFor(now time.Time) time.Duration {
 
 // silenceSince returns the time since at or since the last leader change, whichever is shorter.
 func (p *peerTable) silenceSince(at, now time.Time) time.Duration {
-	if since := *p.leader.changedAt.Load(); at.Before(since) {
+	if since := p.leader.ChangedAt(); at.Before(since) {
 		at = since
 	}
 	return max(now.Sub(at), 0)
@@ -97,7 +120,7 @@ func (p *peerTable) silenceSince(at, now time.Time) time.Duration {
 func (p *peerTable) quorumSeenAt(voters []uint64, now time.Time) time.Time {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	times := make([]time.Time, 0, maxVoters)
+	times := make([]time.Time, 0, len(voters))
 	for _, id := range voters {
 		if id == p.id {
 			times = append(times, now)

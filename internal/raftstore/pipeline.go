@@ -4,28 +4,21 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/quipudb/quipu/clients/go/quipu"
+	"go.etcd.io/raft/v3"
+	"go.etcd.io/raft/v3/raftpb"
+
 	"github.com/quipudb/quipu/internal/background"
+	"github.com/quipudb/quipu/internal/ledger"
+	"github.com/quipudb/quipu/internal/raftstore/wal"
 	"github.com/quipudb/quipu/internal/store"
 )
-
-// driver lets a component get the work that it has queued processed. It is implemented by pipeline.
-type driver interface {
-	// drive runs the stages on the calling goroutine. It uses the disk only if the node has no peers.
-	drive()
-	// driveUnlessInCallback is like drive, but does nothing while completion callbacks are running.
-	// Their goroutine runs the stages again afterwards.
-	driveUnlessInCallback()
-	// wake makes a background driver task run the stages.
-	wake()
-}
 
 // pipeline runs the stages of the write path. Any number of goroutines may drive it concurrently;
 // each stage is processed by one goroutine at a time.
 type pipeline struct {
 	env
-	lifecycle  *lifecycle
 	replica    *replica
+	attached   *attachment
 	membership *membership
 	router     *router
 	reads      *readIndex
@@ -42,32 +35,56 @@ type pipeline struct {
 	// is woken only while the first is busy.
 	tasks     [2]background.Task
 	firstBusy atomic.Bool
+	closed    bool // set within Replica.Quiesce
 }
 
-func (p *pipeline) start() {
-	p.tasks[0] = p.cfg.Background.Start("driver", background.Never, func() time.Duration {
-		p.firstBusy.Store(true)
-		defer p.firstBusy.Store(false)
-		return p.driveUntilIdle()
-	})
-	p.tasks[1] = p.cfg.Background.Start("second driver", background.Never, p.driveUntilIdle)
-	p.evaluator.start()
-	p.writer.start()
-	p.catchUp.start()
+// attachment is the state on which the stages work. It is valid while a replica.Ref is held.
+type attachment struct {
+	log    *wal.Log
+	ledger *ledger.DiskLedger
+	core   *raftCore
 }
 
-// submit sends an admitted batch through the pipeline.
+// submit sends an admitted batch through the pipeline. It calls done exactly once, on any goroutine.
 func (p *pipeline) submit(b *store.Batch, done func(*store.Batch)) {
 	p.proposer.enqueue(b, done)
 	p.schedule.wake()
 	if b.Ops >= p.cfg.BackgroundBatchOps {
-		p.wake()
+		p.Wake()
 		return
 	}
 	p.driveUnlessInCallback()
 }
 
-func (p *pipeline) wake() {
+// The following methods queue an input for raft. It takes effect when the pipeline is next driven.
+
+// Step queues a peer's message.
+func (p *pipeline) Step(m *raftpb.Message) { p.stepper.inbox.put(raftInput{message: m}) }
+
+// ProposeForwarded queues a follower's encoded entry, which is dropped unless this node is the leader.
+func (p *pipeline) ProposeForwarded(from uint64, entry []byte, hasCalls bool) {
+	p.stepper.inbox.put(raftInput{forwarded: entry, from: from, hasCalls: hasCalls})
+}
+
+// Call implements cluster.Raft.
+func (p *pipeline) Call(f func(*raft.RawNode)) { p.stepper.inbox.put(raftInput{call: f}) }
+
+// Propose implements cluster.Raft.
+func (p *pipeline) Propose(f func(*raft.RawNode)) { p.stepper.inbox.put(raftInput{proposeOther: f}) }
+
+// Tick queues n raft ticks.
+func (p *pipeline) Tick(n int, now time.Time) { p.stepper.tick(n, now) }
+
+// Retry queues the batches and reads that may have been lost, and fails those that have waited too long.
+func (p *pipeline) Retry() {
+	p.proposer.resend()
+	p.proposer.rejectIfPartitioned()
+	p.reads.requestIndex()
+	p.reads.complete(true /* checkTimeouts */)
+}
+
+// Wake makes a background driver task run the stages.
+func (p *pipeline) Wake() {
 	if p.firstBusy.Load() {
 		p.tasks[1].Wake()
 	} else {
@@ -75,39 +92,41 @@ func (p *pipeline) wake() {
 	}
 }
 
+// driveUnlessInCallback is like Drive, but does nothing while completion callbacks are running.
+// Their goroutine runs the stages again afterwards.
 func (p *pipeline) driveUnlessInCallback() {
 	if !p.completer.inCallback.Load() {
-		p.drive()
+		p.Drive()
 	}
 }
 
 // maxRounds limits how many times a caller runs the stages before it hands off to the driver task.
 const maxRounds = 16
 
-// drive runs the stages until no work is left. It leaves those that use the disk to the driver tasks in two
+// Drive runs the stages until no work is left. It leaves those that use the disk to the driver tasks in two
 // cases:
 //
 //   - The node has peers. The caller may be delivering their messages or raft's ticks, which must continue
 //     while the disk hangs.
 //   - The disk is slow. The caller would read no requests while it waited, and each request would get its
 //     own write instead of sharing one.
-func (p *pipeline) drive() {
+func (p *pipeline) Drive() {
 	for range maxRounds {
-		useDisk := p.membership.soleMember.Load() && !p.writer.slow.Load()
+		useDisk := p.membership.SoleMember() && !p.writer.slow.Load()
 		if !p.runStages(useDisk) {
 			if !useDisk && p.hasDiskWork() {
-				p.wake()
+				p.Wake()
 			}
 			return
 		}
 	}
-	p.wake()
+	p.Wake()
 }
 
 // hasDiskWork reports whether a stage that uses the disk has work that no goroutine will pick up.
 func (p *pipeline) hasDiskWork() bool {
 	return p.writer.queue.claimable() || p.applier.queue.claimable() ||
-		p.membership.soleVoter.Load() && (p.proposer.queue.claimable() || p.evaluator.queue.claimable())
+		p.membership.SoleVoter() && (p.proposer.queue.claimable() || p.evaluator.queue.claimable())
 }
 
 // driveUntilIdle is the step of the driver tasks.
@@ -120,14 +139,15 @@ func (p *pipeline) driveUntilIdle() time.Duration {
 // runStages runs each stage once, skipping those that use the disk unless useDisk is set. It reports whether
 // there was any work.
 func (p *pipeline) runStages(useDisk bool) (worked bool) {
-	if !p.replica.mu.TryRLock() {
-		return false // the lock holder is closing the store or will wake the driver task
+	ref, ok := p.replica.TryAcquire()
+	if !ok {
+		return false // the store is closing, or the goroutine in the way will wake the driver task
 	}
-	if p.replica.closed {
-		p.replica.mu.RUnlock()
+	if p.closed {
+		ref.Release()
 		return false
 	}
-	if useDisk || !p.membership.soleVoter.Load() { // a sole voter's proposer reserves log space
+	if useDisk || !p.membership.SoleVoter() { // a sole voter's proposer reserves log space
 		worked = p.proposer.process()
 	}
 	if p.stepper.process() {
@@ -141,7 +161,7 @@ func (p *pipeline) runStages(useDisk bool) (worked bool) {
 	if useDisk {
 		worked = p.runDiskStages() || worked
 	}
-	p.replica.mu.RUnlock()
+	ref.Release()
 	worked = p.reads.complete(false /* checkTimeouts */) || worked
 	return p.completer.process() || worked
 }
@@ -159,33 +179,15 @@ func (p *pipeline) runDiskStages() (worked bool) {
 func (p *pipeline) drain() {
 	for p.lifecycle.err() == nil {
 		p.driveUntilIdle()
-		p.replica.mu.Lock() // wait for stages running on other goroutines
-		idle := p.proposer.queue.idle() && p.stepper.inbox.idle() && p.evaluator.queue.idle() &&
-			p.writer.queue.idle() && p.applier.queue.idle() && p.completer.queue.idle()
-		blocked := p.writer.isOutOfSpace() || p.replica.ledger.CheckpointOverdue()
-		p.replica.mu.Unlock()
-		p.wake() // goroutines that failed to get the read lock left their work queued
+		var idle, blocked bool
+		p.replica.Quiesce(func() { // waits for stages running on other goroutines
+			idle = p.proposer.queue.idle() && p.stepper.inbox.idle() && p.evaluator.queue.idle() &&
+				p.writer.queue.idle() && p.applier.queue.idle() && p.completer.queue.idle()
+			blocked = p.OutOfSpace() || p.attached.ledger.CheckpointOverdue()
+		})
+		p.Wake() // goroutines that failed to get a reference left their work queued
 		if idle || blocked {
 			return
 		}
 	}
-}
-
-// reset discards all work queued for or by a raft node that is being replaced. The caller must hold
-// replica.mu for writing.
-func (p *pipeline) reset() {
-	p.writer.queue.discard()
-	p.applier.queue.discard()
-	p.stepper.inbox.discard()
-	p.stepper.setLeader(0, false /* isSelf */) // the new raft node starts without a leader but does not report that
-}
-
-// halt stops all writing and applying after a failure, and aborts the pending batches.
-func (p *pipeline) halt() {
-	p.evaluator.stop()
-	p.stepper.inbox.close()
-	p.writer.queue.close()
-	p.applier.queue.close()
-	p.proposer.abort(quipu.CodeUnknown)
-	p.wake() // the failing goroutine may never get to run the callbacks
 }

@@ -34,6 +34,14 @@ type prober struct {
 	peers map[uint64]*probedPeer
 }
 
+// newProber returns the prober of a node that is starting.
+func newProber(e env, membership *membership, router *router) *prober {
+	return &prober{
+		env: e, membership: membership, router: router, startTime: e.cfg.Now(),
+		own: nodeHealth{Condition: Starting}, peers: make(map[uint64]*probedPeer),
+	}
+}
+
 // nodeHealth is what a node tells its peers about itself.
 type nodeHealth struct {
 	Condition Condition     `json:"condition,omitempty"`

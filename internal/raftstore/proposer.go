@@ -13,7 +13,6 @@ import (
 // sends them to the leader until they are applied.
 type proposer struct {
 	env
-	lifecycle   *lifecycle
 	incarnation *incarnation
 	clock       *clock
 	leader      *leaderState
@@ -29,7 +28,7 @@ type proposer struct {
 
 func (p *proposer) enqueue(b *store.Batch, done func(*store.Batch)) {
 	prop := p.completer.newProposal(b, done)
-	prop.entry = ledger.Entry{Type: ledger.EntryBatch, Incarnation: p.incarnation.uid, Batch: b}
+	prop.entry = ledger.Entry{Type: ledger.EntryBatch, Incarnation: p.incarnation.UID(), Batch: b}
 	p.queue.put(prop)
 }
 
@@ -39,7 +38,7 @@ func (p *proposer) enqueue(b *store.Batch, done func(*store.Batch)) {
 // Batches stay queued while no leader is known. Without a sequence number, they can still be rejected as
 // not applied.
 func (p *proposer) process() bool {
-	if p.outbox.freeSlots() <= 0 || p.leader.id.Load() == 0 {
+	if p.outbox.freeSlots() <= 0 || p.leader.ID() == 0 {
 		return false
 	}
 	proposals := p.queue.claim()
@@ -56,7 +55,7 @@ func (p *proposer) process() bool {
 		p.outbox.assignSequence(prop)
 		prop.entry.Timestamp = p.clock.timestamp()
 		prop.data = ledger.AppendEntry(prop.data[:0], &prop.entry)
-		entry, isLeader := prop.encoded(), p.leader.isSelf.Load()
+		entry, isLeader := prop.encoded(), p.leader.IsSelf()
 		prop.dataRetained = !isLeader   // raft copies a proposal, but the transport does not
 		p.outbox.add(prop, p.cfg.Now()) // other goroutines may now resend, complete and recycle prop
 		p.propose(entry, isLeader)
@@ -76,7 +75,7 @@ func (p *proposer) process() bool {
 // propose passes an encoded batch to the local raft node or forwards it to the leader. If no leader is
 // known, the batch is resent from the outbox later.
 func (p *proposer) propose(entry encodedBatch, isLeader bool) {
-	leader := p.leader.id.Load()
+	leader := p.leader.ID()
 	switch {
 	case isLeader:
 		p.inbox.put(raftInput{propose: entry.data, hasCalls: entry.hasCalls})
@@ -91,11 +90,11 @@ func (p *proposer) propose(entry encodedBatch, isLeader bool) {
 
 // resend proposes the outbox's batches again if they may have been lost.
 func (p *proposer) resend() {
-	if p.leader.id.Load() == 0 {
+	if p.leader.ID() == 0 {
 		return
 	}
 	for _, entry := range p.outbox.takeResends(p.cfg.Now()) {
-		p.propose(entry, p.leader.isSelf.Load())
+		p.propose(entry, p.leader.IsSelf())
 	}
 }
 
@@ -106,7 +105,7 @@ func (p *proposer) reserve(b *store.Batch) quipu.Code {
 	switch {
 	case !ledger.CanStore(b):
 		return quipu.CodeInvalid
-	case !p.membership.soleVoter.Load():
+	case !p.membership.SoleVoter():
 		return quipu.CodeOK
 	}
 	switch err := p.reserveLog(b.Bytes + maxGrowth(b.Calls) + entryOverhead); {

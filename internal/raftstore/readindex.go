@@ -22,13 +22,12 @@ import (
 // sole voter with learners cannot skip it: a learner may apply and acknowledge an entry first.
 type readIndex struct {
 	env
-	lifecycle   *lifecycle
 	incarnation *incarnation
 	leader      *leaderState
 	membership  *membership
 	inbox       *combiningQueue[raftInput]
 	schedule    *tickSchedule
-	driver      driver
+	driver      *pipeline
 
 	mu            sync.Mutex
 	queued        []*pendingRead // waiting for the next request to be sent
@@ -54,7 +53,7 @@ const readIndexTimeout = 250 * time.Millisecond
 // enqueue calls done once this node has applied every write that was acknowledged before the call,
 // or with an error if that cannot be confirmed in time.
 func (r *readIndex) enqueue(timeout time.Duration, done func(error)) {
-	if r.membership.soleMember.Load() {
+	if r.membership.SoleMember() {
 		done(r.lifecycle.err())
 		return
 	}
@@ -78,7 +77,7 @@ func (r *readIndex) requestIndex() bool {
 		r.queued, r.requested = append(r.requested, r.queued...), nil
 		inFlight = false
 	}
-	if inFlight || len(r.queued) == 0 || r.leader.id.Load() == 0 {
+	if inFlight || len(r.queued) == 0 || r.leader.ID() == 0 {
 		r.mu.Unlock()
 		return false
 	}
@@ -94,12 +93,14 @@ func (r *readIndex) requestIndex() bool {
 // requestContext returns the token that raft echoes in its response. It includes the incarnation ID,
 // because a delayed response to a previous incarnation would carry an outdated index.
 func (r *readIndex) requestContext(n uint64) []byte {
-	return binary.LittleEndian.AppendUint64(append([]byte(nil), r.incarnation.uid[:]...), n)
+	uid := r.incarnation.UID()
+	return binary.LittleEndian.AppendUint64(uid[:], n)
 }
 
 // handleReadState handles raft's response to a read index request.
 func (r *readIndex) handleReadState(token []byte, index uint64) {
-	if seq, ok := bytes.CutPrefix(token, r.incarnation.uid[:]); ok && len(seq) == 8 {
+	uid := r.incarnation.UID()
+	if seq, ok := bytes.CutPrefix(token, uid[:]); ok && len(seq) == 8 {
 		r.confirm(binary.LittleEndian.Uint64(seq), index)
 	}
 }
@@ -221,7 +222,7 @@ var errNoMajority = &quipu.Error{
 
 // wait is the blocking form of enqueue.
 func (r *readIndex) wait(ctx context.Context) error {
-	if r.membership.soleMember.Load() {
+	if r.membership.SoleMember() {
 		return r.lifecycle.err()
 	}
 	timeout := r.cfg.Deadline

@@ -23,7 +23,6 @@ const (
 // writes nothing.
 type reclaimer struct {
 	env
-	lifecycle   *lifecycle
 	replica     *replica
 	checkpoints *checkpointer
 
@@ -32,6 +31,11 @@ type reclaimer struct {
 	exhaustive     bool   // the round removes all deleted data
 	awaitedIndex   uint64 // log index that a checkpoint must cover before the round continues
 	lastExhaustive time.Time
+}
+
+// newReclaimer returns a reclaimer that has not started.
+func newReclaimer(e env, r *replica, checkpoints *checkpointer) *reclaimer {
+	return &reclaimer{env: e, replica: r, checkpoints: checkpoints}
 }
 
 func (r *reclaimer) start() {
@@ -44,13 +48,13 @@ func (r *reclaimer) step() time.Duration {
 	if !r.running {
 		r.exhaustive = start.Sub(r.lastExhaustive) >= exhaustiveInterval
 	}
-	// Holding replica.mu during a compaction would block writes behind a snapshot installation. Instead,
+	// Holding a reference during a compaction would block writes behind a snapshot installation. Instead,
 	// the installation closes this ledger, and the next round uses the new one.
-	l := r.ledger()
+	l := r.replica.Current().Ledger
 	more, err := r.advance(l)
 	r.running = more && err == nil
 	switch {
-	case err != nil && l == r.ledger() && r.lifecycle.err() == nil:
+	case err != nil && l == r.replica.Current().Ledger && r.lifecycle.err() == nil:
 		r.logger.Warn("cannot reclaim disk space", "error", err, "retry_in", r.cfg.ReclaimInterval)
 	case err == nil && !more && r.exhaustive:
 		r.lastExhaustive = start
@@ -60,10 +64,6 @@ func (r *reclaimer) step() time.Duration {
 		return pause
 	}
 	return max(pause, r.cfg.ReclaimInterval)
-}
-
-func (r *reclaimer) ledger() *ledger.DiskLedger {
-	return queryLedger(r.replica, func(l *ledger.DiskLedger) *ledger.DiskLedger { return l })
 }
 
 // advance does the next part of a round, and reports whether there is more to do.

@@ -26,28 +26,28 @@ const (
 // upgrades the ledger version and gives up leadership. It keeps no state between calls.
 type reconciler struct {
 	env
-	replica *replica
-	clock   *clock
-	peers   *peerTable
-	prober  *prober
-	router  *router
-	inbox   *combiningQueue[raftInput]
+	replica  *replica
+	clock    *clock
+	peers    *peerTable
+	prober   *prober
+	router   *router
+	pipeline *pipeline
 }
 
 // reconcile proposes at most one membership change.
 func (r *reconciler) reconcile() {
-	st := r.replica.raftStatus()
+	st := r.pipeline.raftStatus()
 	if !canChangeMembers(st) {
 		return
 	}
 	r.upgradeLedger(st)
 	// Decide while raft is locked, so that no other change can take effect between the decision and
 	// the proposal. Raft drops the proposal if another change is pending.
-	r.inbox.put(raftInput{proposeOther: func(node *raft.RawNode) {
+	r.pipeline.Propose(func(node *raft.RawNode) {
 		if change := r.nextChange(node.Status()); change != nil {
 			r.proposeConfChange(node, change)
 		}
-	}})
+	})
 }
 
 // canChangeMembers reports whether this node is the leader and the configuration is not joint.
@@ -137,7 +137,7 @@ func newConfChange(kind raftpb.ConfChangeType, ids ...uint64) *raftpb.ConfChange
 // stepDown makes a leader transfer its leadership to the most up-to-date voter that is fit to lead, if there
 // is one. It takes effect when the pipeline is next driven.
 func (r *reconciler) stepDown() {
-	r.inbox.put(raftInput{call: func(node *raft.RawNode) {
+	r.pipeline.Call(func(node *raft.RawNode) {
 		if st := node.BasicStatus(); st.RaftState != raft.StateLeader || st.LeadTransferee != raft.None {
 			return
 		}
@@ -152,14 +152,14 @@ func (r *reconciler) stepDown() {
 			r.logger.Info("transferring leadership", "member", best)
 			node.TransferLeader(best)
 		}
-	}})
+	})
 }
 
 // proposeMemberChange proposes a raft configuration change and the matching ledger change as one
 // entry.
 func (r *reconciler) proposeMemberChange(c *raftpb.ConfChangeV2, ledgerChange *ledger.MembershipChange) {
 	c.Context = ledger.AppendEntry(nil, &ledger.Entry{Type: ledger.EntryMembers, Timestamp: r.clock.timestamp(), Change: *ledgerChange})
-	r.inbox.put(raftInput{proposeOther: func(node *raft.RawNode) { r.proposeConfChange(node, c) }})
+	r.pipeline.Propose(func(node *raft.RawNode) { r.proposeConfChange(node, c) })
 }
 
 func (r *reconciler) proposeConfChange(node *raft.RawNode, c *raftpb.ConfChangeV2) {

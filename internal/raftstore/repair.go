@@ -50,7 +50,7 @@ func Repair(ctx context.Context, cfg Config, cause error, waiting func(reason st
 	wait := repairWait{logger: cfg.Logger}
 	try := func() (response, error) { return tryRepair(ctx, &cfg) }
 	if resumable, ok := errors.AsType[resumableError](cause); ok {
-		try = func() (response, error) { return tryResume(ctx, &cfg, resumable.since) }
+		try = func() (response, error) { return tryResume(ctx, &cfg, resumable.Since) }
 		sleep(ctx, repairRetryInterval) // avoids a busy loop if the files verify but Open cannot read them
 	}
 	for {
@@ -153,11 +153,10 @@ func (w *repairWait) log(reason string) {
 // a majority.
 type repairRequester struct {
 	env
-	lifecycle *lifecycle
-	replica   *replica
-	admin     *admin
-	diverged  func() bool // reports whether the voters disagree on a checksum
-	rescrub   func()      // scrubber.wake
+	replica  *replica
+	admin    *admin
+	diverged func() bool // reports whether the voters disagree on a checksum
+	rescrub  func()      // scrubber.wake
 
 	task    background.Task
 	cause   atomic.Pointer[finding] // the first corruption found
@@ -236,9 +235,10 @@ func (r *repairRequester) step() time.Duration {
 // repairGranter decides on the leader which member may repair itself. It is safe for concurrent use.
 type repairGranter struct {
 	env
-	replica *replica
-	peers   *peerTable
-	prober  *prober
+	replica  *replica
+	pipeline *pipeline
+	peers    *peerTable
+	prober   *prober
 
 	mu        sync.Mutex
 	grantee   string // name of the node that got the latest grant
@@ -277,7 +277,7 @@ func (g *repairGranter) grant(c command) response {
 // replicationProblem explains why the other members are too far behind for a repair, or returns "". A live
 // learner that is behind may be in the middle of a repair itself.
 func (g *repairGranter) replicationProblem(corrupt uint64, members []ledger.Member) string {
-	st := g.replica.raftStatus()
+	st := g.pipeline.raftStatus()
 	current := 0 // voters that are up to date
 	for _, m := range members {
 		switch p := st.Progress[m.ID]; {
@@ -292,4 +292,52 @@ func (g *repairGranter) replicationProblem(corrupt uint64, members []ledger.Memb
 		return "the other voters are catching up"
 	}
 	return ""
+}
+
+// explainFailure is like wrapCorruption for an error that stops the store. It decides whether the node may resume,
+// needs a repair, or needs an operator.
+func (s *Store) explainFailure(err error) error {
+	if s.replica.Dir() == nil {
+		return wrapStartupError(s.cfg, err) // an error about NODE includes the remedy
+	}
+	if err = wrapCorruption(err); !errors.Is(err, ErrCorrupt) {
+		return err
+	}
+	if isReadError(err) {
+		if since, ok := s.repair.resumableSince(); ok {
+			return resumableError{Err: err, Since: since}
+		}
+	}
+	return explainCorruption(s.cfg, s.replica.node(), err)
+}
+
+// explainCorruption adds ErrRepairable to an error that matches ErrCorrupt, or the remedy if the node needs an operator.
+func explainCorruption(cfg *Config, node datadir.Node, err error) error {
+	if errors.Is(err, errDiverged) {
+		return fmt.Errorf("%w; this copy may hold writes that the others lack, so compare the copies before you replace it; "+
+			"quipu node rebuild --data %s keeps it in %s", err, cfg.Dir, datadir.BeforeRebuildDir)
+	}
+	if remedy := manualRemedy(cfg, node); remedy != "" {
+		return fmt.Errorf("%w; %s", err, remedy)
+	}
+	return fmt.Errorf("%w; %w", err, ErrRepairable)
+}
+
+// manualRemedy returns what an operator must do about corruption, or "" if the node can ask for a repair.
+func manualRemedy(cfg *Config, node datadir.Node) string {
+	switch {
+	case cfg.Transport == nil && len(node.Peers) > 0:
+		return "start the node with --peer, so that the other nodes can repair it"
+	case len(node.Peers) == 0 && (node.RaftID == bootstrapID || len(cfg.JoinAddrs) == 0):
+		return "no other node has a copy, so keep this directory and create a new one with quipu restore"
+	}
+	return ""
+}
+
+// handleCorruptRead is called when a read of the ledger finds corruption.
+func (s *Store) handleCorruptRead(err error) {
+	s.repair.report(err)
+	if s.cluster.Membership.SoleMember() {
+		s.lifecycle.fail(err) // no repair is coming, and requests have begun to fail
+	}
 }

@@ -108,7 +108,7 @@ func TestRepairNeedsHealthyMajority(t *testing.T) {
 	healthy, corrupt, down := nodes[0], nodes[1], nodes[2]
 	down.endpoint.setPartitioned(true)
 	poll.Until(t, "the absence to be noticed", func() bool {
-		return healthy.health.prober.majorityDelay(corrupt.id) == noMajority && healthy.TransferLeadership(t.Context(), "n1") == nil
+		return healthy.prober.majorityDelay(corrupt.id) > maxRepairDelay && healthy.TransferLeadership(t.Context(), "n1") == nil
 	})
 	request := command{Action: actionRepair, Name: "n2", Member: corrupt.id}
 	if r := corrupt.admin.execute(t.Context(), request); r.State != statePending {
@@ -200,20 +200,44 @@ func TestOneGrantAtATime(t *testing.T) {
 // TestRepairNeedsFastMajority checks that the leader grants no repair while another voter's disk hangs.
 func TestRepairNeedsFastMajority(t *testing.T) {
 	t.Parallel()
-	nodes := startCluster(t, newNetwork(), 3, ignoreFatal)
+	nodes := startCluster(t, newNetwork(), 3, ignoreFatal, func(c *Config) { c.FS = hangingFS{c.FS, t.Context()} })
 	for _, m := range nodes {
 		defer m.stop()
 	}
 	leader, corrupt, hung := nodes[0], nodes[1], nodes[2]
-	defer hung.disk.end(hung.disk.begin(diskLogWrite))
+	file, _ := hung.disk.OpenDurable("hanging")
+	go file.WriteDurable(nil, 0)
 	poll.Until(t, "the node to step aside", func() bool { return hung.FaultDuration() > time.Second })
 	corrupt.repair.report(&wal.CorruptionError{File: "segment"})
 	poll.Until(t, "the node to be needed again", func() bool {
-		return leader.health.prober.conditionOf(corrupt.id) == Corrupt && leader.health.prober.conditionOf(hung.id) == Healthy
+		return leader.prober.conditionOf(corrupt.id) == Corrupt && leader.prober.conditionOf(hung.id) == Healthy
 	})
 	if r := corrupt.admin.execute(t.Context(), command{Action: actionRepair, Name: "n2", Member: corrupt.id}); r.State != statePending {
 		t.Errorf("got %+v, want the repair to be pending", r)
 	}
+}
+
+// hangingFS has an extra file, "hanging", whose writes block until ctx is done.
+type hangingFS struct {
+	wal.FS
+	ctx context.Context
+}
+
+func (h hangingFS) OpenDurable(name string) (wal.File, error) {
+	if name == "hanging" {
+		return hangingFile{ctx: h.ctx}, nil
+	}
+	return h.FS.OpenDurable(name)
+}
+
+type hangingFile struct {
+	wal.File
+	ctx context.Context
+}
+
+func (f hangingFile) WriteDurable([]byte, int64) error {
+	<-f.ctx.Done()
+	return nil
 }
 
 // TestRepairNeedsSpace checks that a repair does not start if the disk cannot hold a second copy.

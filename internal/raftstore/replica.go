@@ -5,10 +5,8 @@ import (
 	"fmt"
 	"strings"
 	"sync"
-	"syscall"
 
-	"go.etcd.io/raft/v3"
-	"go.etcd.io/raft/v3/raftpb"
+	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/quipudb/quipu/internal/ledger"
 	"github.com/quipudb/quipu/internal/ledger/pebblekv"
@@ -16,23 +14,31 @@ import (
 	"github.com/quipudb/quipu/internal/raftstore/wal"
 )
 
-// replica is this node's copy of the replicated state: the data directory, and the log, ledger and
-// raft node that are opened from it.
+// replica is this node's copy of the replicated state: the data directory, and the log and ledger
+// that are opened from it. It is safe for concurrent use once it is open.
 type replica struct {
 	cfg          *Config
 	lifecycle    *lifecycle
-	onCorruption func(error) // called when a read of the ledger finds corruption
+	onCorruption func(error)
 
-	// mu guards the fields below. Users hold it for reading. Installing a snapshot replaces log,
-	// ledger and core while holding both checkpointer.mu and mu, so either lock keeps them stable.
-	// After a failed installation, log and ledger may be closed, but none of the three is nil.
-	mu     sync.RWMutex
-	closed bool
-	log    *wal.Log
-	ledger *ledger.DiskLedger
-	core   *raftCore
+	dir *datadir.Dir
 
-	dir *datadir.Dir // set by openDir; safe for concurrent use
+	// Install replaces state while it holds checkpointMu and then mu, so either keeps state stable.
+	checkpointMu sync.Mutex
+	mu           sync.RWMutex
+	state        State
+}
+
+// State is the open log and ledger. After a failed installation they may be closed, but are not nil.
+type State struct {
+	Log    *wal.Log
+	Ledger *ledger.DiskLedger
+}
+
+// newReplica returns a replica that is not open yet: call OpenDir and then Open. onCorruption is called
+// when a read of the ledger finds corruption.
+func newReplica(cfg *Config, lifecycle *lifecycle, onCorruption func(error)) *replica {
+	return &replica{cfg: cfg, lifecycle: lifecycle, onCorruption: onCorruption}
 }
 
 // openDir locks the data directory and initializes it if it is new.
@@ -64,9 +70,9 @@ func (r *replica) openDir() (err error) {
 	return removeOutgoing(r.cfg.FS, r.cfg.Dir)
 }
 
-// open opens the log, the ledger and the raft node. If the ledger came from a snapshot, the log is
-// restarted after the snapshot's index.
-func (r *replica) open(id uint64) error {
+// open opens the log and the ledger, and passes them to attach. If the ledger came from a snapshot, the
+// log is restarted after the snapshot's index.
+func (r *replica) open(attach func(State) error) error {
 	log, err := wal.Open(r.dir.WAL(), wal.Options{
 		FS: r.cfg.FS, SegmentBytes: r.cfg.SegmentBytes, MinFreeBytes: r.cfg.MinFreeSpaceBytes, Logger: r.cfg.Logger,
 		Inline: r.cfg.Deterministic, Create: !r.dir.Node().Ready,
@@ -74,7 +80,7 @@ func (r *replica) open(id uint64) error {
 	if err != nil {
 		return fmt.Errorf("open log: %w", err)
 	}
-	r.log = log
+	r.state.Log = log
 	if node := r.dir.Node(); node.Ready {
 		// Check the state before Pebble opens it for writing, and deletes the files that it does not know.
 		index, _, err := ledger.Inspect(r.dir.State(), r.cfg.FS)
@@ -89,12 +95,12 @@ func (r *replica) open(id uint64) error {
 	if err != nil {
 		return fmt.Errorf("open state: %w", err)
 	}
-	r.ledger = state
+	r.state.Ledger = state
 
-	applied, term := r.ledger.Applied()
+	applied, term := r.state.Ledger.Applied()
 	if p := r.dir.Node().LogRestart; p != nil {
 		if !r.logContains(applied, term) {
-			if err := r.log.Restart(applied, term); err != nil {
+			if err := r.state.Log.Restart(applied, term); err != nil {
 				return fmt.Errorf("restart log after snapshot at index %d: %w", applied, err)
 			}
 		}
@@ -102,12 +108,7 @@ func (r *replica) open(id uint64) error {
 			return err
 		}
 	}
-	core, err := newRaftCore(id, r.cfg, r.log, r.ledger, r.cfg.Logger)
-	if err != nil {
-		return err
-	}
-	r.core = core
-	return nil
+	return attach(r.state)
 }
 
 // openLedger opens the ledger on a separate goroutine, because a fatal Pebble error blocks the
@@ -154,37 +155,50 @@ func (r *replica) openLedger() (*ledger.DiskLedger, error) {
 // logContains reports whether the log has an entry with this index and term. If so, the entries after
 // it may have counted toward a majority and must be kept.
 func (r *replica) logContains(index, term uint64) bool {
-	if index+1 < r.log.FirstIndex() || index > r.log.LastIndex() {
+	if index+1 < r.state.Log.FirstIndex() || index > r.state.Log.LastIndex() {
 		return false
 	}
-	t, err := r.log.Term(index)
+	t, err := r.state.Log.Term(index)
 	return err == nil && t == term
 }
 
-// switchState closes the ledger and the log and makes the snapshot in path the current state. The
-// caller must hold r.mu for writing and call open next.
-func (r *replica) switchState(path string, index, term uint64) error {
-	if err := errors.Join(r.ledger.Close(), r.log.Close()); err != nil {
+// install makes the snapshot in path the current state, unless the ledger has already applied index.
+// It waits until no Ref is held. It calls detach after closing the old state, and attach after opening
+// the new one; neither may acquire a Ref. Any error also fails the store.
+func (r *replica) install(path string, index, term uint64, detach func(), attach func(State) error) (err error) {
+	r.checkpointMu.Lock()
+	defer r.checkpointMu.Unlock()
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	// Fail before unlocking, so that no other goroutine first reports the closed log or ledger.
+	defer func() {
+		if err != nil {
+			r.lifecycle.fail(fmt.Errorf("install snapshot at index %d: %w", index, err))
+		}
+	}()
+	if applied, _ := r.state.Ledger.Applied(); applied >= index {
+		return nil
+	}
+	if err := errors.Join(r.state.Ledger.Close(), r.state.Log.Close()); err != nil {
 		return err
 	}
-	return r.dir.SwitchState(path, index, term)
-}
-
-// markClosed waits for running pipeline stages to finish and keeps new ones from starting.
-func (r *replica) markClosed() {
-	r.mu.Lock()
-	r.closed = true
-	r.mu.Unlock()
+	if err := r.dir.SwitchState(path, index, term); err != nil {
+		return err
+	}
+	detach()
+	return r.open(attach)
 }
 
 // close closes whatever has been opened, and releases the directory lock last.
 func (r *replica) close() error {
+	r.mu.Lock()
+	defer r.mu.Unlock()
 	var errs []error
-	if r.ledger != nil {
-		errs = append(errs, r.ledger.Close())
+	if r.state.Ledger != nil {
+		errs = append(errs, r.state.Ledger.Close())
 	}
-	if r.log != nil {
-		errs = append(errs, r.log.Close())
+	if r.state.Log != nil {
+		errs = append(errs, r.state.Log.Close())
 	}
 	if r.dir != nil {
 		errs = append(errs, r.dir.Close())
@@ -192,59 +206,23 @@ func (r *replica) close() error {
 	return errors.Join(errs...)
 }
 
+// Dir returns the data directory, or nil if it is not open.
+func (r *replica) Dir() *datadir.Dir { return r.dir }
+
 // node returns the node metadata stored in the data directory.
 func (r *replica) node() datadir.Node { return r.dir.Node() }
 
-// isNoSpace reports whether a data directory update failed for lack of space and changed nothing.
-func isNoSpace(err error) bool {
-	return !errors.Is(err, datadir.ErrUnknown) && (errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT))
-}
+// outgoingPrefix starts the names of temporary directories for snapshots that are being served or
+// backed up.
+const outgoingPrefix = "outgoing-"
 
-// queryLedger returns the result of query, which runs with r.mu held for reading.
-func queryLedger[T any](r *replica, query func(*ledger.DiskLedger) T) T {
-	r.mu.RLock()
-	defer r.mu.RUnlock()
-	return query(r.ledger)
-}
-
-func (r *replica) members() []ledger.Member { return queryLedger(r, (*ledger.DiskLedger).Members) }
-func (r *replica) ledgerVersion() uint64    { return queryLedger(r, (*ledger.DiskLedger).Version) }
-func (r *replica) nextMemberID() uint64     { return queryLedger(r, (*ledger.DiskLedger).NextMemberID) }
-
-func (r *replica) checkpointIndex() uint64 {
-	return queryLedger(r, func(l *ledger.DiskLedger) uint64 { index, _ := l.CheckpointIndex(); return index })
-}
-
-func (r *replica) firstIndex() uint64 {
-	r.mu.RLock()
-	defer r.mu.RUnlock()
-	return r.log.FirstIndex()
-}
-
-func (r *replica) raftStatus() raft.Status {
-	r.mu.RLock()
-	defer r.mu.RUnlock()
-	r.core.mu.Lock()
-	defer r.core.mu.Unlock()
-	return r.core.node.Status()
-}
-
-// checkForRollback returns ErrStaleDataDir if m shows that the log has lost acknowledged entries,
-// which would make raft panic. The commit index in a heartbeat never exceeds the index that the
-// follower has acknowledged. This detects rollbacks within one incarnation, which the handshake can
-// miss.
-func (r *replica) checkForRollback(m *message) error {
-	if m.GetType() != raftpb.MsgHeartbeat {
-		return nil
+// removeOutgoing removes the temporary snapshot directories that a previous run left behind.
+func removeOutgoing(fs vfs.FS, dir string) error {
+	names, err := fs.List(dir)
+	for _, name := range names {
+		if strings.HasPrefix(name, outgoingPrefix) {
+			err = errors.Join(err, fs.RemoveAll(fs.PathJoin(dir, name)))
+		}
 	}
-	r.mu.RLock()
-	defer r.mu.RUnlock()
-	r.core.mu.Lock()
-	term := r.core.node.BasicStatus().GetTerm()
-	r.core.mu.Unlock()
-	if last := r.log.LastIndex(); m.GetTerm() >= term && m.GetCommit() > last {
-		return fmt.Errorf("%w: this node has acknowledged entry %d, but its log ends at entry %d; run quipu node rebuild",
-			ErrStaleDataDir, m.GetCommit(), last)
-	}
-	return nil
+	return err
 }

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
-	"syscall"
 	"time"
 
 	"github.com/quipudb/quipu/internal/raftstore/datadir"
@@ -24,28 +23,6 @@ import (
 // readErrorGrace is how long a node waits for read errors to end before it asks for a repair. A repair gives up a
 // copy that may be intact, while the same outage may be about to stop the other nodes.
 const readErrorGrace = 30 * time.Second
-
-// isReadError reports whether err, a result of wrapCorruption, says only that the disk could not read some data.
-func isReadError(err error) bool {
-	return errors.Is(err, ErrCorrupt) && errors.Is(err, syscall.EIO) && !errors.Is(err, errDiverged)
-}
-
-// resumableError is a read error after which the node may resume. It matches ErrRepairable.
-type resumableError struct {
-	error
-	since time.Time // of the first read error
-}
-
-func (e resumableError) Is(target error) bool { return target == ErrRepairable }
-func (e resumableError) Unwrap() error        { return e.error }
-
-// wrapStartupError is like wrapCorruption, for an error that occurs before the data directory is open.
-func wrapStartupError(cfg *Config, err error) error {
-	if err = wrapCorruption(err); isReadError(err) {
-		return resumableError{err, cfg.Now()}
-	}
-	return err
-}
 
 // tryResume verifies the data directory once, and falls back on tryRepair if the read errors have lasted too long.
 // If it finds other corruption, it returns an error that is not resumable.

@@ -97,7 +97,7 @@ func TestUnsafeResume(t *testing.T) {
 		"running with lost entries": func(_ *testing.T, s *Store) { s.repair.report(lostEntries) },
 		"disputed checksum":         func(_ *testing.T, s *Store) { s.admission.status.diverged.Store(true) },
 		"divergence": func(t *testing.T, s *Store) {
-			if err := s.replica.dir.MarkDiverged(); err != nil {
+			if err := s.replica.Dir().MarkDiverged(); err != nil {
 				t.Fatal(err)
 			}
 		},

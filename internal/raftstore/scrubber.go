@@ -9,6 +9,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/quipudb/quipu/internal/background"
+	"github.com/quipudb/quipu/internal/ledger"
 	"github.com/quipudb/quipu/internal/ledger/pebblekv"
 	"github.com/quipudb/quipu/internal/raftstore/wal"
 )
@@ -29,9 +30,8 @@ const (
 // Pebble's manifest, each sstable and each log segment. The next one starts Config.ScrubInterval later.
 type scrubber struct {
 	env
-	replica     *replica
-	checkpoints *checkpointer
-	repair      *repairRequester
+	replica *replica
+	repair  *repairRequester
 
 	task   atomic.Pointer[background.Task] // nil until start
 	rounds atomic.Uint64                   // completed rounds
@@ -61,11 +61,12 @@ func (s *scrubber) step() time.Duration {
 	}
 	if !s.running {
 		s.recheck = s.repair.corrupt()
-		if !s.checkpoints.mu.TryLock() { // a task must not wait for another task
+		ref, ok := s.replica.TryAcquireCheckpoint() // a task must not wait for another task
+		if !ok {
 			return time.Second
 		}
-		err := s.beginRound()
-		s.checkpoints.mu.Unlock()
+		err := s.beginRound(ref.Ledger)
+		ref.Release()
 		if err != nil {
 			return s.endRound(err)
 		}
@@ -82,16 +83,16 @@ func (s *scrubber) step() time.Duration {
 }
 
 // beginRound checks the metadata and lists the sstables. It reads the manifest from a snapshot, because
-// Pebble may be appending to the original. The caller holds checkpointer.mu.
-func (s *scrubber) beginRound() error {
-	if repaired, err := s.replica.dir.Scrub(); err != nil {
+// Pebble may be appending to the original. The caller holds the checkpoint reference.
+func (s *scrubber) beginRound(l *ledger.DiskLedger) error {
+	if repaired, err := s.replica.Dir().Scrub(); err != nil {
 		return err
 	} else if repaired {
 		s.logger.Warn("rewrote a damaged copy of NODE", "dir", s.cfg.Dir)
 	}
 	path := s.cfg.FS.PathJoin(s.cfg.Dir, outgoingPrefix+"scrub")
 	defer s.cfg.FS.RemoveAll(path)
-	index, _, err := s.replica.ledger.Snapshot(path)
+	index, _, err := l.Snapshot(path)
 	if err != nil {
 		return err
 	}
@@ -100,7 +101,7 @@ func (s *scrubber) beginRound() error {
 		return err
 	}
 	for _, name := range names {
-		s.tables = append(s.tables, s.cfg.FS.PathJoin(s.replica.dir.State(), name))
+		s.tables = append(s.tables, s.cfg.FS.PathJoin(s.replica.Dir().State(), name))
 	}
 	s.running = true
 	return nil
@@ -117,10 +118,7 @@ func (s *scrubber) checkNextFile() (bytes int64, done bool, err error) {
 		}
 		return bytes, false, err
 	}
-	s.replica.mu.RLock()
-	log := s.replica.log
-	s.replica.mu.RUnlock()
-	s.segment, bytes, err = log.Scrub(disk, s.segment)
+	s.segment, bytes, err = s.replica.Current().Log.Scrub(disk, s.segment)
 	if errors.Is(err, wal.ErrClosed) {
 		return 0, true, nil // a snapshot has replaced the log
 	}

@@ -4,10 +4,7 @@ import (
 	"encoding/binary"
 	"encoding/json"
 	"errors"
-	"strings"
 	"time"
-
-	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
 // This file defines the snapshot transfer protocol.
@@ -47,21 +44,6 @@ type fetchRequest struct {
 	Offset  int64  `json:"offset"`
 	// Rejected reports that the snapshot failed verification. Such a request gets no response.
 	Rejected bool `json:"rejected,omitempty"`
-}
-
-// outgoingPrefix starts the names of temporary directories for snapshots that are being served or
-// backed up.
-const outgoingPrefix = "outgoing-"
-
-// removeOutgoing removes the temporary snapshot directories that a previous run left behind.
-func removeOutgoing(fs vfs.FS, dir string) error {
-	names, err := fs.List(dir)
-	for _, name := range names {
-		if strings.HasPrefix(name, outgoingPrefix) {
-			err = errors.Join(err, fs.RemoveAll(fs.PathJoin(dir, name)))
-		}
-	}
-	return err
 }
 
 // manifestFile is the value of File in the response that carries the manifest.

@@ -21,8 +21,7 @@ type snapshotFetcher struct {
 	env
 	replica      *replica
 	router       *router
-	capacity     *capacitySignal
-	noSpace      *atomic.Bool // checkpointer.noSnapshotSpace
+	checkpoints  *checkpointer
 	appliedIndex func() uint64
 	install      func(path string, index, term uint64) error
 
@@ -44,8 +43,22 @@ type snapshotFetcher struct {
 	fetchedBytes int64
 	startedAt    time.Time
 
-	installed atomic.Uint64 // number of snapshots installed
+	installed atomic.Uint64
 }
+
+// newSnapshotFetcher returns a fetcher that passes each verified snapshot to install, unless appliedIndex has
+// already reached it. A lack of space shows in the checkpointer's diskFull.
+func newSnapshotFetcher(
+	e env, r *replica, router *router, checkpoints *checkpointer,
+	appliedIndex func() uint64, install func(path string, index, term uint64) error,
+) *snapshotFetcher {
+	return &snapshotFetcher{
+		env: e, replica: r, router: router, checkpoints: checkpoints, appliedIndex: appliedIndex, install: install,
+	}
+}
+
+// Installed returns the number of snapshots that have been installed.
+func (f *snapshotFetcher) Installed() uint64 { return f.installed.Load() }
 
 func (f *snapshotFetcher) start() {
 	f.task = f.cfg.Background.Start("fetch snapshot", background.Never, f.step)
@@ -155,9 +168,9 @@ func (f *snapshotFetcher) waitForSpace(cause error) time.Duration {
 	}
 	f.discard()
 	f.sendAt = f.cfg.Now().Add(delay)
-	if !f.noSpace.Swap(true) {
+	if !f.checkpoints.noSnapshotSpace.Swap(true) {
 		f.logger.Error("no space for a snapshot; rejecting writes", "dir", f.cfg.Dir, "error", cause)
-		f.capacity.notify()
+		f.checkpoints.onDiskFull()
 	}
 	return delay
 }
@@ -165,7 +178,7 @@ func (f *snapshotFetcher) waitForSpace(cause error) time.Duration {
 // reset ends the transfer. If this node still needs a snapshot, the leader offers one again.
 func (f *snapshotFetcher) reset() time.Duration {
 	f.discard()
-	f.noSpace.Store(false)
+	f.checkpoints.noSnapshotSpace.Store(false)
 	f.mu.Lock()
 	f.source, f.response, f.data = 0, nil, nil
 	f.mu.Unlock()
@@ -206,13 +219,13 @@ func (f *snapshotFetcher) storeChunk(c *chunkHeader, data []byte) (done bool, er
 				return false, fmt.Errorf("invalid file %q in snapshot manifest", file.Name)
 			}
 		}
-		if f.path, err = f.replica.dir.NewState(); err != nil {
+		if f.path, err = f.replica.Dir().NewState(); err != nil {
 			return false, err
 		}
 		if err := f.checkSpace(c.Files); err != nil {
 			return false, err
 		}
-		f.noSpace.Store(false)
+		f.checkpoints.noSnapshotSpace.Store(false)
 		f.manifest, f.startedAt = *c, f.cfg.Now()
 		f.logger.Info("fetching snapshot", "index", c.Index, "files", len(c.Files), "bytes", totalBytes(c.Files))
 		f.nextRequest = fetchRequest{Session: c.Session}

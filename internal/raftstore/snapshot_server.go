@@ -16,10 +16,9 @@ import (
 // snapshotServer serves snapshots to other members. snapshot.go describes the protocol.
 type snapshotServer struct {
 	env
-	replica        *replica
-	router         *router
-	repair         *repairRequester
-	checkpointLock sync.Locker // checkpointer.mu
+	replica          *replica
+	router           *router
+	reportCorruption func(error) bool
 
 	task background.Task
 
@@ -36,6 +35,12 @@ type snapshotSession struct {
 	manifest chunkHeader
 	lastUsed time.Time
 	started  bool // the member has requested file data
+}
+
+// newSnapshotServer returns a server that passes the result of each failed read and each verification to
+// reportCorruption.
+func newSnapshotServer(e env, r *replica, router *router, reportCorruption func(error) bool) *snapshotServer {
+	return &snapshotServer{env: e, replica: r, router: router, reportCorruption: reportCorruption}
 }
 
 func (srv *snapshotServer) start() {
@@ -80,7 +85,7 @@ func (srv *snapshotServer) step() time.Duration {
 		}
 		header, data, err := srv.respond(id, requests[id], now)
 		if err != nil {
-			srv.repair.report(err)
+			srv.reportCorruption(err)
 			srv.recheck(id)
 			srv.logger.Error("cannot serve snapshot", "member", id, "error", err)
 			header, data = &chunkHeader{fetchRequest: requests[id], SessionLost: true}, nil
@@ -101,7 +106,7 @@ func (srv *snapshotServer) recheck(member uint64) {
 	s := srv.sessions[member]
 	srv.mu.Unlock()
 	if s != nil {
-		srv.repair.report(verifySnapshot(srv.cfg.FS, s.path, s.manifest.Index))
+		srv.reportCorruption(verifySnapshot(srv.cfg.FS, s.path, s.manifest.Index))
 		srv.drop(member)
 	}
 }
@@ -152,9 +157,9 @@ func (srv *snapshotServer) newSession(from uint64, now time.Time) (*snapshotSess
 	if err := fs.RemoveAll(s.path); err != nil {
 		return nil, err
 	}
-	srv.checkpointLock.Lock()
-	defer srv.checkpointLock.Unlock()
-	index, term, err := srv.replica.ledger.Snapshot(s.path)
+	ref := srv.replica.AcquireCheckpoint()
+	defer ref.Release()
+	index, term, err := ref.Ledger.Snapshot(s.path)
 	if err != nil {
 		return nil, err
 	}

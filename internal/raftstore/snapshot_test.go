@@ -37,7 +37,7 @@ func TestFailedSnapshotInstall(t *testing.T) {
 			var fatalErr error
 			cfg.Fatal = func(err error) { fatalErr = err }
 			s := open(t, cfg)
-			path, err := s.replica.dir.NewState()
+			path, err := s.replica.Dir().NewState()
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -52,9 +52,9 @@ func TestFailedSnapshotInstall(t *testing.T) {
 			s.Stats()
 			s.Members()
 			s.Hello(0)
-			s.pipeline.drive()
-			s.pipeline.writer.runConfirmTask()
-			s.checkpoints.step()
+			s.pipeline.Drive()
+			s.task("durability mark").step()
+			s.task("checkpointer").step()
 			s.sweeper.step()
 			if _, err := readCounter(t.Context(), s.local.Read); err == nil {
 				t.Error("stale read succeeded, want an error")
@@ -97,7 +97,7 @@ func TestSnapshotWaitsForSpace(t *testing.T) {
 			var downloads, skipped atomic.Int64
 			var free atomic.Uint64
 			free.Store(c.free)
-			oldState := learner.replica.dir.State()
+			oldState := learner.replica.Dir().State()
 			incoming := func(path string) bool {
 				return strings.HasPrefix(path, "data/state") && !strings.HasPrefix(path, oldState)
 			}
@@ -131,11 +131,11 @@ func TestSnapshotWaitsForSpace(t *testing.T) {
 			hasSpace.Store(true)
 			free.Store(plenty)
 			if c.downloads > 0 {
-				skipped.Store(int64(refetchDelay))
-				learner.fetcher.task.Wake() // its timer runs on real time
+				skipped.Store(int64(time.Minute))     // the wait after a failed download
+				learner.task("fetch snapshot").Wake() // its timer runs on real time
 			}
 			poll.Until(t, "the learner to be ready", func() bool { return learner.Ready() == nil })
-			checkBacklog(t, learner.reclaimer.ledger())
+			checkBacklog(t, learner.replica.Current().Ledger)
 		})
 	}
 }

@@ -40,47 +40,45 @@ type Stats struct {
 // Incarnation returns the ID of the current incarnation and the log index at which it began. The index
 // increases with every start of the node, and is 0 until the begin entry has been applied.
 func (s *Store) Incarnation() (incarnation string, beginIndex uint64) {
-	s.replica.mu.RLock()
-	defer s.replica.mu.RUnlock()
-	for _, m := range s.replica.ledger.Members() {
-		if m.ID == s.id && s.incarnation.uid == m.Incarnation {
+	ref := s.replica.Acquire()
+	defer ref.Release()
+	for _, m := range ref.Ledger.Members() {
+		if m.ID == s.id && s.cluster.Incarnation.UID() == m.Incarnation {
 			beginIndex = m.IncarnationIndex
 		}
 	}
-	return s.incarnation.uid.String(), beginIndex
+	return s.cluster.Incarnation.UID().String(), beginIndex
 }
 
 // Stats returns the store's current metrics.
 func (s *Store) Stats() Stats {
 	staleness := s.local.staleness()
-	s.replica.mu.RLock()
-	defer s.replica.mu.RUnlock()
-	s.replica.core.mu.Lock()
-	status := s.replica.core.node.BasicStatus()
-	s.replica.core.mu.Unlock()
-	node := s.replica.dir.Node()
+	stages := s.pipeline.Stats()
+	ref := s.replica.Acquire()
+	defer ref.Release()
+	node := s.replica.node()
 	return Stats{
-		Ledger:        s.replica.ledger.Stats(),
-		Writes:        s.pipeline.writer.writes.Load(),
-		WrittenBytes:  s.pipeline.writer.bytes.Load(),
-		LogBytes:      s.checkpoints.backlogBytes.Load(),
-		LogTime:       s.replica.ledger.LogTime(),
-		WriteMethod:   s.replica.log.Method(),
+		Ledger:        ref.Ledger.Stats(),
+		Writes:        stages.Writes,
+		WrittenBytes:  s.pipeline.WrittenBytes(),
+		LogBytes:      s.checkpoints.BacklogBytes(),
+		LogTime:       ref.Ledger.LogTime(),
+		WriteMethod:   ref.Log.Method(),
 		DiskFull:      s.checkpoints.diskFull(),
-		Incarnation:   s.incarnation.uid.String(),
+		Incarnation:   s.cluster.Incarnation.UID().String(),
 		Cluster:       node.Cluster.String(),
 		Member:        s.id,
-		Leader:        s.leader.id.Load(),
-		Term:          status.GetTerm(),
-		Committed:     status.GetCommit(),
-		InFlight:      s.pipeline.proposer.outbox.inFlight(),
-		LeaderChanges: s.leader.changes.Load(),
-		Snapshots:     s.fetcher.installed.Load(),
+		Leader:        s.cluster.Leader.ID(),
+		Term:          stages.Term,
+		Committed:     stages.Committed,
+		InFlight:      stages.InFlight,
+		LeaderChanges: s.cluster.Leader.Changes(),
+		Snapshots:     s.fetcher.Installed(),
 		Staleness:     staleness,
 		Corrupt:       s.repair.corrupt(),
 		Scrubs:        s.scrubber.rounds.Load(),
 		RepairedAt:    node.RepairedAt,
 
-		EvaluationTime: time.Duration(s.pipeline.evaluator.busy.Load()),
+		EvaluationTime: stages.EvaluationTime,
 	}
 }

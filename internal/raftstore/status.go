@@ -16,7 +16,6 @@ import (
 // readings to the clock, and compares their checksums to detect diverged replicas.
 type statusExchange struct {
 	env
-	lifecycle    *lifecycle
 	replica      *replica
 	clock        *clock
 	leader       *leaderState
@@ -24,7 +23,7 @@ type statusExchange struct {
 	peers        *peerTable
 	freshness    *freshnessTracker
 	router       *router
-	inbox        *combiningQueue[raftInput]
+	pipeline     *pipeline
 	capacity     *capacitySignal
 	appliedIndex func() uint64
 	fetching     func() bool // reports whether a snapshot is being fetched
@@ -33,37 +32,17 @@ type statusExchange struct {
 	diverged      atomic.Bool   // the voters' checksums differ and none has a majority
 }
 
-// statusReport is the message that every member periodically sends to all others, independently of
-// raft's heartbeats. It is encoded as JSON so that different releases can interoperate.
-type statusReport struct {
-	// WallClock and Timestamp are the results of clock.report, in milliseconds since the Unix epoch.
-	WallClock int64 `json:"wall"`
-	Timestamp int64 `json:"timestamp,omitempty"`
-
-	Applied  uint64 `json:"applied"`
-	Fetching bool   `json:"fetching,omitempty"` // a snapshot transfer is running
-	IsLeader bool   `json:"leads,omitempty"`
-	// Checksum is the ledger's running checksum at ChecksumIndex, the latest index chosen by the
-	// leader.
-	ChecksumIndex uint64 `json:"check,omitempty"`
-	Checksum      uint64 `json:"sum,omitempty"`
-	Version       uint64 `json:"version"` // newest ledger version that the sender supports
-	Build         string `json:"build,omitempty"`
-
-	lag uint64 // committed entries that the sender was missing; computed by the receiver
-}
-
 // broadcast sends this node's status report to all peers.
 func (x *statusExchange) broadcast() {
 	wall, timestamp := x.clock.report()
 	report := statusReport{
 		WallClock: wall.UnixMilli(), Timestamp: timestamp, Fetching: x.fetching(),
-		IsLeader: x.leader.isSelf.Load(), Version: ledger.MaxVersion, Build: x.cfg.Build,
+		IsLeader: x.leader.IsSelf(), Version: ledger.MaxVersion, Build: x.cfg.Build,
 	}
-	x.replica.mu.RLock()
-	state := x.replica.ledger
+	ref := x.replica.Acquire()
+	state := ref.Ledger
 	report.Applied, _ = state.Applied()
-	x.replica.mu.RUnlock()
+	ref.Release()
 	if report.IsLeader {
 		report.ChecksumIndex = report.Applied
 		x.checksumIndex.Store(report.ChecksumIndex)
@@ -92,20 +71,20 @@ func (x *statusExchange) receive(from uint64, data []byte) {
 		return
 	}
 	committed := max(x.appliedIndex(), x.freshness.commitIndex())
-	report.lag = committed - min(committed, report.Applied)
+	report.Lag = committed - min(committed, report.Applied)
 	x.peers.setReport(from, report)
-	if report.IsLeader && from == x.leader.id.Load() {
+	if report.IsLeader && from == x.leader.ID() {
 		x.checksumIndex.Store(report.ChecksumIndex)
-		x.freshness.observeCommit(report.Applied, x.leader.term.Load(), x.cfg.Now())
+		x.freshness.observeCommit(report.Applied, x.leader.Term(), x.cfg.Now())
 	}
-	x.clock.observePeer(from, time.UnixMilli(report.WallClock), report.Timestamp, from == x.leader.id.Load())
-	if report.Timestamp == 0 && x.clock.synced.Load() {
+	x.clock.observePeer(from, time.UnixMilli(report.WallClock), report.Timestamp, from == x.leader.ID())
+	if report.Timestamp == 0 && x.clock.Synced() {
 		x.broadcast() // the peer has just started, and rejects writes until it has this node's clock
 	}
-	if x.leader.isSelf.Load() && !report.Fetching {
+	if x.leader.IsSelf() && !report.Fetching {
 		// If raft is waiting for this peer to install a snapshot, the peer has either finished or
 		// never received the offer. In both cases raft should probe it again.
-		x.inbox.put(raftInput{call: func(node *raft.RawNode) { node.ReportSnapshot(from, raft.SnapshotFinish) }})
+		x.pipeline.Call(func(node *raft.RawNode) { node.ReportSnapshot(from, raft.SnapshotFinish) })
 	}
 	x.compareChecksums()
 }
@@ -114,10 +93,10 @@ func (x *statusExchange) receive(from uint64, data []byte) {
 // that differs from the local one, the store fails. If all live voters have reported, and they disagree
 // without a majority, the correct state is unknown and writes are rejected.
 func (x *statusExchange) compareChecksums() {
-	x.replica.mu.RLock()
-	defer x.replica.mu.RUnlock()
+	ref := x.replica.Acquire()
+	defer ref.Release()
 	index, voters := x.checksumIndex.Load(), x.membership.voterIDs()
-	localSum, known := x.replica.ledger.ChecksumAt(index)
+	localSum, known := ref.Ledger.ChecksumAt(index)
 	if !known {
 		return
 	}

@@ -14,21 +14,21 @@ import (
 // raft's output to the log writer, the applier and the peers.
 type stepper struct {
 	env
-	replica    *replica
-	clock      *clock
-	leader     *leaderState
-	membership *membership
-	peers      *peerTable
-	freshness  *freshnessTracker
-	router     *router
-	outbox     *outbox
-	reads      *readIndex
-	schedule   *tickSchedule
-	capacity   *capacitySignal
-	catchUp    *catchUpReader
-	evaluator  *evaluator
-	appends    *combiningQueue[*message] // the log writer's queue
-	applies    *combiningQueue[*message] // the applier's queue
+	attached     *attachment
+	clock        *clock
+	leader       *leaderState
+	membership   *membership
+	peers        *peerTable
+	freshness    *freshnessTracker
+	router       *router
+	outbox       *outbox
+	reads        *readIndex
+	schedule     *tickSchedule
+	onLeaderLost func()
+	catchUp      *catchUpReader
+	evaluator    *evaluator
+	appends      *combiningQueue[*raftpb.Message] // the log writer's queue
+	applies      *combiningQueue[*raftpb.Message] // the applier's queue
 
 	inbox         *combiningQueue[raftInput]
 	leaderChanged atomic.Bool // requests sent to the previous leader must be resent
@@ -86,27 +86,27 @@ func (s *stepper) process() bool {
 	if inputs == nil {
 		return false
 	}
-	s.replica.core.mu.Lock()
+	s.attached.core.mu.Lock()
 	for i := range inputs {
 		s.handleInput(&inputs[i])
 	}
 	s.handleReady()
 	s.startRoundIfDue()
-	s.replica.core.mu.Unlock()
+	s.attached.core.mu.Unlock()
 	s.inbox.release()
 	return true
 }
 
 // handleInput passes one input to raft. The caller holds raftCore.mu and has claimed the inbox.
 func (s *stepper) handleInput(in *raftInput) {
-	node := s.replica.core.node
+	node := s.attached.core.node
 	switch {
-	case in.forwarded != nil && (!s.leader.isSelf.Load() || !s.clock.synced.Load()):
+	case in.forwarded != nil && (!s.leader.IsSelf() || !s.clock.Synced()):
 		// Failures are not reported. The follower resends after a timeout.
-	case in.appendsForPeer() && s.replica.core.applyQueueExceeds(s.cfg.ApplyQueueBytes):
+	case in.appendsForPeer() && s.attached.core.applyQueueExceeds(s.cfg.ApplyQueueBytes):
 		// Entries stay in memory until they are applied. Treat the message as lost, so that the peer resends it.
 	case in.hasCalls || s.holding() && in.isProposal():
-		if held := s.leader.isSelf.Load() && s.held.add(*in); !held && in.propose != nil {
+		if held := s.leader.IsSelf() && s.held.add(*in); !held && in.propose != nil {
 			s.outbox.markLost()
 		}
 	case in.propose != nil:
@@ -116,7 +116,7 @@ func (s *stepper) handleInput(in *raftInput) {
 	case in.forwarded != nil:
 		entry := ledger.AppendWithTimestamp(nil, in.forwarded, s.clock.timestamp())
 		if node.Propose(entry) == nil {
-			s.replica.core.commits.recordForwarded(in.from, entry)
+			s.attached.core.commits.recordForwarded(in.from, entry)
 		}
 	case in.proposeOther != nil:
 		in.proposeOther(node)
@@ -126,9 +126,9 @@ func (s *stepper) handleInput(in *raftInput) {
 		// Step fails for messages from unknown members, for example. Treat them as lost.
 		_ = node.Step(in.message)
 	case in.stored != nil:
-		s.replica.core.storage.appendToTail(in.stored)
+		s.attached.core.storage.appendToTail(in.stored)
 	case in.applied != 0:
-		s.replica.core.storage.appliedTo(in.applied)
+		s.attached.core.storage.appliedTo(in.applied)
 	case in.call != nil:
 		in.call(node)
 	}
@@ -145,7 +145,7 @@ func (s *stepper) startRoundIfDue() {
 	}
 	// Raft's applied index is used because raft may append an entry when that index advances, in order to
 	// leave a joint configuration.
-	if st := s.replica.core.node.BasicStatus(); st.Applied == s.lastIndex {
+	if st := s.attached.core.node.BasicStatus(); st.Applied == s.lastIndex {
 		s.round = s.evaluator.startRound(s.held.takeBatches(), s.lastIndex+1, st.GetTerm())
 	}
 }
@@ -156,8 +156,8 @@ func (s *stepper) finishRound(r *round) {
 	if r != s.round {
 		return // the round was canceled
 	}
-	core := s.replica.core
-	if len(r.entries) > 0 && core.node.Step(&message{Type: raftpb.MsgProp.Enum(), From: new(s.id), Entries: r.entries}) != nil {
+	core := s.attached.core
+	if len(r.entries) > 0 && core.node.Step(&raftpb.Message{Type: raftpb.MsgProp.Enum(), From: new(s.id), Entries: r.entries}) != nil {
 		s.outbox.markLost() // leadership was lost or is being transferred
 	}
 	for i := range r.batches {
@@ -187,15 +187,15 @@ func (s *stepper) endHold() holdQueue {
 // handleReady distributes raft's pending output. The caller holds raftCore.mu and has claimed the
 // inbox.
 func (s *stepper) handleReady() {
-	for s.replica.core.node.HasReady() {
-		rd := s.replica.core.node.Ready()
-		if rd.HardState != nil && s.leader.term.Swap(rd.GetTerm()) != rd.GetTerm() {
+	for s.attached.core.node.HasReady() {
+		rd := s.attached.core.node.Ready()
+		if rd.HardState != nil && s.leader.SetTerm(rd.GetTerm()) {
 			s.backoff.beginElection()
 		}
 		if rd.SoftState != nil {
 			s.setLeader(rd.SoftState.Lead, rd.SoftState.RaftState == raft.StateLeader)
 		}
-		if s.leader.id.Load() != 0 {
+		if s.leader.ID() != 0 {
 			s.backoff.reset()
 		}
 		if n := len(rd.Entries); n > 0 {
@@ -207,12 +207,12 @@ func (s *stepper) handleReady() {
 		for _, m := range rd.Messages {
 			switch m.GetTo() {
 			case raft.LocalAppendThread:
-				s.replica.core.commits.recordAppended(m.Entries)
+				s.attached.core.commits.recordAppended(m.Entries)
 				s.appends.put(m)
 			case raft.LocalApplyThread:
 				s.applies.put(m)
 			default:
-				flushed, current := s.replica.core.commits.filter(m)
+				flushed, current := s.attached.core.commits.filter(m)
 				if current == nil {
 					s.schedule.wake() // m was deferred until the next tick at the latest
 				}
@@ -221,33 +221,26 @@ func (s *stepper) handleReady() {
 			}
 		}
 	}
-	if len(s.replica.core.storage.catchUp.misses) > 0 {
+	if len(s.attached.core.storage.catchUp.misses) > 0 {
 		s.catchUp.wake()
 	}
 }
 
 // setLeader records the leader, or 0 for none, and notifies the components affected by a change.
 func (s *stepper) setLeader(id uint64, isSelf bool) {
-	previous := s.leader.id.Swap(id)
-	s.leader.isSelf.Store(isSelf)
-	if previous == id {
+	if !s.leader.Set(id, isSelf) {
 		return
 	}
 	s.endHold() // the proposers resend their batches to the next leader
-	s.replica.core.commits = newCommitNotifier(s.replica.core.commits.confChangeIndex)
-	now := s.cfg.Now()
-	s.leader.changedAt.Store(&now)
-	s.schedule.wake() // must follow the update of changedAt, which the ticker reads
+	s.attached.core.commits = newCommitNotifier(s.attached.core.commits.confChangeIndex)
+	s.schedule.wake() // must follow Set, whose time of change the ticker reads
 	if id == 0 {
-		s.leader.lostAt.Store(&now)
-		s.capacity.notify()
+		s.onLeaderLost()
 		s.logger.Info("no leader is known")
 		return
 	}
-	s.leader.lostAt.Store(nil)
-	s.leader.changes.Add(1)
 	s.logger.Info("leader elected", "member", id, "this_node", isSelf)
-	s.schedule.leaderFound.Store(true)
+	s.schedule.requestStatus()
 	// Requests sent to the previous leader may have been lost.
 	s.outbox.markLost()
 	s.reads.markLost()
@@ -258,12 +251,12 @@ func (s *stepper) setLeader(id uint64, isSelf bool) {
 // the commit index for stale reads.
 func (s *stepper) tick(n int, now time.Time) {
 	s.inbox.put(raftInput{call: func(node *raft.RawNode) {
-		for _, m := range s.replica.core.commits.flush() {
+		for _, m := range s.attached.core.commits.flush() {
 			s.router.send(m)
 		}
 		// Votes and pre-votes wait for the log writer. If the election timeout ran meanwhile, it would expire on all
 		// nodes during a slow write. They would then become candidates together, and split the vote.
-		waitingForDisk := s.leader.id.Load() == 0 && !s.appends.idle()
+		waitingForDisk := s.leader.ID() == 0 && !s.appends.idle()
 		for range n {
 			if s.backoff.tick() && !waitingForDisk {
 				node.Tick()

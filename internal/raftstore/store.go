@@ -12,32 +12,30 @@ import (
 // Store is one node's raft store. It is safe for concurrent use. It implements store.Store and the
 // transport's handler by delegating to the components described in the package comment.
 type Store struct {
-	env
+	cfg *Config
+	id  uint64 // this node's raft ID
 
 	// Local state.
-	lifecycle   *lifecycle
-	replica     *replica
-	incarnation *incarnation
-	clock       *clock
-	disk        *diskMonitor
+	lifecycle *lifecycle
+	replica   *replica
+	clock     *clock
+	disk      *diskMonitor
 
 	// Writes and reads.
 	admission *admission
+	capacity  capacitySignal
 	gate      ledger.VersionGate
 	pipeline  *pipeline
 	reads     *readIndex
 	local     *localReader
 
 	// Cluster.
-	leader     *leaderState
-	membership *membership
-	discovery  *discovery
-	handshake  *handshake
-	receiver   *receiver
-	admin      *admin
-	failover   *failover
-	health     *healthMonitor
-	repair     *repairRequester
+	cluster  Components
+	receiver *receiver
+	admin    *admin
+	prober   *prober
+	health   *healthMonitor
+	repair   *repairRequester
 
 	// Maintenance.
 	ticker      *ticker
@@ -70,7 +68,7 @@ func (s *Store) MaxInFlight() int { return s.admission.maxInFlight() }
 
 // OnCapacity implements store.CapacityNotifier. f is called when the leader is lost or the store
 // starts to reject writes, so that writes queued behind a stalled batch are rejected promptly.
-func (s *Store) OnCapacity(f func()) { s.admission.capacity.callback.Store(&f) }
+func (s *Store) OnCapacity(f func()) { s.capacity.callback.Store(&f) }
 
 // WhenCurrent implements store.Store. It calls done once this node has applied every write that any
 // node acknowledged before the call.
@@ -80,25 +78,25 @@ func (s *Store) WhenCurrent(timeout time.Duration, done func(error)) {
 
 // Resident implements store.Store.
 func (s *Store) Resident(ops []store.Op, hashes []uint64, hints []uint32) bool {
-	s.replica.mu.RLock()
-	defer s.replica.mu.RUnlock()
-	return s.gate.Allows(ops) && s.replica.ledger.Resident(ops, hashes, hints)
+	ref := s.replica.Acquire()
+	defer ref.Release()
+	return s.gate.Allows(ops) && ref.Ledger.Resident(ops, hashes, hints)
 }
 
 // Load implements store.Store.
 func (s *Store) Load(ctx context.Context, ops []store.Op) error {
-	s.replica.mu.RLock()
-	defer s.replica.mu.RUnlock()
-	if err := s.gate.Check(ops, s.replica.ledger.Version); err != nil {
+	ref := s.replica.Acquire()
+	defer ref.Release()
+	if err := s.gate.Check(ops, ref.Ledger.Version); err != nil {
 		return err
 	}
-	return s.replica.ledger.Load(ctx, ops)
+	return ref.Ledger.Load(ctx, ops)
 }
 
 // TryRead implements store.Reader. It always returns false if the node has peers, because reads must
 // then wait for a read index.
 func (s *Store) TryRead(ops []store.Op, results []store.Result) bool {
-	return s.membership.soleMember.Load() && s.local.TryRead(ops, results)
+	return s.cluster.Membership.SoleMember() && s.local.TryRead(ops, results)
 }
 
 // Read implements store.Reader.
@@ -145,16 +143,11 @@ func (s *Store) Ready() error {
 }
 
 // Degraded reports whether the node has stepped aside because it is slow or lagging. It takes no lock.
-func (s *Store) Degraded() bool { return s.health.degraded.Load() != nil }
+func (s *Store) Degraded() bool { return s.health.IsDegraded() }
 
 // FaultDuration returns the time from when the node stepped aside until it last observed the fault, so it does
 // not grow during probation. It returns 0 if the node is not degraded. It takes no lock.
-func (s *Store) FaultDuration() time.Duration {
-	if d := s.health.degraded.Load(); d != nil {
-		return d.faultAt.Sub(d.since)
-	}
-	return 0
-}
+func (s *Store) FaultDuration() time.Duration { return s.health.FaultDuration() }
 
 // Err returns the error that made the store fail, or nil if it has not failed.
 func (s *Store) Err() error { return s.lifecycle.err() }
@@ -193,24 +186,28 @@ func (s *Store) StepDown() {
 // cluster. Nodes that do not respond in time are ignored. If Restore or Recover created this node from
 // the other cluster's data, it only logs a warning.
 func (s *Store) CheckSplitCluster(ctx context.Context) error {
-	return s.discovery.checkSplitCluster(ctx)
+	return s.cluster.Discovery.checkSplitCluster(ctx)
 }
 
 // Hello implements peer.Handler. It returns the message that identifies this node to a peer.
-func (s *Store) Hello(to uint64) []byte { return s.handshake.hello(to) }
+func (s *Store) Hello(to uint64) []byte { return s.cluster.Handshake.hello(to) }
 
 // HandleHello implements peer.Handler. It validates a peer's hello and returns the peer's raft ID.
-func (s *Store) HandleHello(data []byte) (from uint64, err error) { return s.handshake.validate(data) }
+func (s *Store) HandleHello(data []byte) (from uint64, err error) {
+	return s.cluster.Handshake.validate(data)
+}
 
 // HelloRejected implements peer.Handler. It handles a peer's rejection of this node's hello.
-func (s *Store) HelloRejected(to uint64, reason string) { s.handshake.handleRejection(to, reason) }
+func (s *Store) HelloRejected(to uint64, reason string) {
+	s.cluster.Handshake.handleRejection(to, reason)
+}
 
 // ConnectionChanged implements peer.Handler. It starts an early election if the leader has disconnected.
 func (s *Store) ConnectionChanged(from uint64, connected bool) {
 	if !connected {
-		s.health.prober.disconnected(from)
+		s.prober.disconnected(from)
 	}
-	s.failover.connectionChanged(from, connected)
+	s.cluster.Failover.connectionChanged(from, connected)
 }
 
 // Receive implements peer.Handler. It handles a message from a peer.

@@ -1,16 +1,20 @@
 package raftstore
 
 import (
+	"cmp"
 	"context"
 	"fmt"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
+	"go.etcd.io/raft/v3"
 	"go.uber.org/goleak"
 
 	"github.com/quipudb/quipu/clients/go/quipu"
+	"github.com/quipudb/quipu/internal/background"
 	"github.com/quipudb/quipu/internal/ledger"
 	"github.com/quipudb/quipu/internal/pool"
 	"github.com/quipudb/quipu/internal/raftstore/wal"
@@ -29,11 +33,42 @@ func testConfig(fs vfs.FS) Config {
 
 func open(t testing.TB, cfg Config) *Store {
 	t.Helper()
+	cfg.Background = &namedTasks{Runner: cmp.Or(cfg.Background, background.Goroutines())}
 	s, err := Open(cfg)
 	if err != nil {
 		t.Fatal(err)
 	}
 	return s
+}
+
+// namedTasks is a Runner that lets a test find the tasks of a store.
+type namedTasks struct {
+	background.Runner
+	tasks   sync.Map // of namedTask
+	onClose func()   // may be nil
+}
+
+type namedTask struct {
+	background.Task
+	step background.Step
+}
+
+func (n *namedTasks) Start(name string, delay time.Duration, step background.Step) background.Task {
+	task := n.Runner.Start(name, delay, step)
+	n.tasks.Store(name, namedTask{task, step})
+	return task
+}
+
+func (n *namedTasks) Close() {
+	if n.onClose != nil {
+		n.onClose()
+	}
+	n.Runner.Close()
+}
+
+func (s *Store) task(name string) namedTask {
+	task, _ := s.cfg.Background.(*namedTasks).tasks.Load(name)
+	return task.(namedTask)
 }
 
 func newPool(t testing.TB, s *Store) *pool.Pool {
@@ -97,8 +132,10 @@ func TestReopen(t *testing.T) {
 func TestMalformedEntry(t *testing.T) {
 	fs := vfs.NewMem()
 	s := open(t, testConfig(fs))
-	s.pipeline.stepper.inbox.put(raftInput{propose: append(ledger.AppendEntry(nil, &ledger.Entry{Type: ledger.EntryTime}), "excess"...)})
-	s.pipeline.drive()
+	s.pipeline.Propose(func(node *raft.RawNode) {
+		_ = node.Propose(append(ledger.AppendEntry(nil, &ledger.Entry{Type: ledger.EntryTime}), "excess"...))
+	})
+	s.pipeline.Drive()
 	p := newPool(t, s)
 	do(t, p, add("c", 1, store.RequestID{}))
 	p.Close()
@@ -128,7 +165,7 @@ func TestLogTruncation(t *testing.T) {
 	if len(names) > 10 {
 		t.Fatalf("got log files %v, want at most 10", names)
 	}
-	if s.replica.ledger.Stats().Checkpoints == 0 {
+	if s.replica.Current().Ledger.Stats().Checkpoints == 0 {
 		t.Fatal("no checkpoint was written")
 	}
 }
@@ -207,13 +244,14 @@ func TestDiskFull(t *testing.T) {
 	notified := make(chan struct{}, 1)
 	s.OnCapacity(func() { notified <- struct{}{} })
 	mem.TestingSetDiskUsage(vfs.DiskUsage{AvailBytes: 1000, TotalBytes: 200 << 20})
-	s.checkpoints.checkFreeSpace()
+	s.task("checkpointer").Wake()
 	<-notified // this lets the pool reject its queued writes
 	if r := do(t, p, add("c", 1, store.RequestID{})); r[0].Code != quipu.CodeDiskFull {
 		t.Fatalf("add on a full disk: got %v, want %v", r[0].Code, quipu.CodeDiskFull)
 	}
 	mem.TestingSetDiskUsage(vfs.DiskUsage{AvailBytes: 100 << 20, TotalBytes: 200 << 20})
-	s.checkpoints.checkFreeSpace()
+	s.task("checkpointer").Wake()
+	poll.Until(t, "the store to be ready", func() bool { return s.Ready() == nil })
 	if r := do(t, p, add("c", 1, store.RequestID{})); r[0].Value != quipu.Int(2) {
 		t.Fatalf("add after freeing space: got %+v, want value 2", r[0])
 	}

@@ -45,8 +45,8 @@ func (s *sweeper) wake() { s.task.Wake() }
 
 // wakeIfDue wakes the sweeper if a name expires before the sweeper's next run. It is cheap enough for
 // the write path.
-func (s *sweeper) wakeIfDue() {
-	if expiry, ok := s.replica.ledger.NextExpiry(); ok && expiry < s.wakeThreshold.Load() {
+func (s *sweeper) wakeIfDue(l *ledger.DiskLedger) {
+	if expiry, ok := l.NextExpiry(); ok && expiry < s.wakeThreshold.Load() {
 		s.wakeThreshold.Store(expiry)
 		s.task.Wake()
 	}
@@ -62,15 +62,15 @@ func (s *sweeper) step() time.Duration {
 	if s.lastFailed.Swap(false) {
 		return minSweepDelay
 	}
-	if !s.leader.isSelf.Load() {
+	if !s.leader.IsSelf() {
 		s.wakeThreshold.Store(math.MinInt64) // keeps wakeIfDue from waking the task
 		return background.Never              // the ticker wakes the task after an election
 	}
-	s.replica.mu.RLock()
-	ops := s.loadExpired()
-	expiry, expiring := s.replica.ledger.NextExpiry()
-	now := s.logTime()
-	s.replica.mu.RUnlock()
+	ref := s.replica.Acquire()
+	ops := s.loadExpired(ref.Ledger)
+	expiry, expiring := ref.Ledger.NextExpiry()
+	now := s.logTime(ref.Ledger)
+	ref.Release()
 	if len(ops) > 0 {
 		s.sweep(ops)
 		return minSweepDelay
@@ -84,24 +84,23 @@ func (s *sweeper) step() time.Duration {
 	return max(time.Duration(wait)*time.Millisecond, minSweepDelay)
 }
 
-// logTime returns the log time that a new entry would have. The caller holds replica.mu.
-func (s *sweeper) logTime() int64 { return s.clock.timestamp() - s.replica.ledger.Rewind() }
+// logTime returns the log time that a new entry would have.
+func (s *sweeper) logTime(l *ledger.DiskLedger) int64 { return s.clock.timestamp() - l.Rewind() }
 
 // loadExpired returns operations that remove expired names, and loads those names into memory. It
-// returns nil if writes are being rejected or paused, or after a read error, which it logs. The caller
-// holds replica.mu.
-func (s *sweeper) loadExpired() []store.Op {
-	now := s.logTime()
-	if expiry, ok := s.replica.ledger.NextExpiry(); !ok || expiry > now {
+// returns nil if writes are being rejected or paused, or after a read error, which it logs.
+func (s *sweeper) loadExpired(l *ledger.DiskLedger) []store.Op {
+	now := s.logTime(l)
+	if expiry, ok := l.NextExpiry(); !ok || expiry > now {
 		return nil
 	}
 	if s.admission.check() != quipu.CodeOK || s.checkpoints.backlogged() {
 		return nil
 	}
 	ctx := context.Background()
-	ops, err := s.replica.ledger.DueSweeps(ctx, now, ledger.MaxSweeps)
+	ops, err := l.DueSweeps(ctx, now, ledger.MaxSweeps)
 	if err == nil {
-		err = s.replica.ledger.Load(ctx, ops)
+		err = l.Load(ctx, ops)
 	}
 	if err != nil {
 		s.logger.Error("cannot read expired names", "error", err)

@@ -8,17 +8,9 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/quipudb/quipu/clients/go/quipu"
-	"github.com/quipudb/quipu/internal/background"
 	"github.com/quipudb/quipu/internal/store"
 	"github.com/quipudb/quipu/internal/testutil/poll"
 )
-
-// noopRunner is a background.Runner that never runs its tasks.
-type noopRunner struct{}
-
-func (noopRunner) Start(string, time.Duration, background.Step) background.Task { return noopRunner{} }
-func (noopRunner) Wake()                                                        {}
-func (noopRunner) Close()                                                       {}
 
 // freeSpaceFS reports a configurable amount of free space and counts the queries. The log queries it
 // whenever it needs a new segment.

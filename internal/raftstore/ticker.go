@@ -18,22 +18,17 @@ const (
 // reports and membership reconciliation. It runs only on nodes that have a transport.
 type ticker struct {
 	env
-	lifecycle   *lifecycle
 	schedule    *tickSchedule
 	incarnation *incarnation
 	leader      *leaderState
 	membership  *membership
 	router      *router
-	proposer    *proposer
-	outbox      *outbox
-	reads       *readIndex
+	pipeline    *pipeline
 	status      *statusExchange
 	sweeper     *sweeper
 	discovery   *discovery
 	reconciler  *reconciler
 	repair      *repairRequester
-	driver      driver
-	tickRaft    func(n int, now time.Time)
 
 	saveTask background.Task // updates NODE, because the ticker must not wait for the disk
 }
@@ -49,18 +44,18 @@ func (t *ticker) save() time.Duration {
 	}
 	t.membership.savePeerAddrs()
 	t.router.flush()
-	t.driver.drive()
+	t.pipeline.Drive()
 	return background.Never
 }
 
 // saved reports whether NODE is up to date.
 func (t *ticker) saved() bool {
-	return t.incarnation.confirmed() && t.membership.unsavedPeerAddrs.Load() == nil
+	return t.incarnation.confirmed() && t.membership.Saved()
 }
 
 // step does the work for the ticks that have elapsed, and returns the delay until the next step.
 func (t *ticker) step() time.Duration {
-	if t.lifecycle.failure.Load() != nil {
+	if t.lifecycle.err() != nil {
 		return background.Never
 	}
 	// Connect here rather than in Open. The transport gets its hello message from the store, so Open's
@@ -72,25 +67,21 @@ func (t *ticker) step() time.Duration {
 		return t.schedule.scheduleAfter(1, now, t.cfg.TickInterval)
 	}
 	// A follower may pass fewer ticks to raft than have elapsed, to avoid a needless election.
-	t.tickRaft(t.schedule.raftTicks(elapsedTicks, now), now)
+	t.pipeline.Tick(t.schedule.raftTicks(elapsedTicks, now), now)
 
 	// Finish registering the incarnation: resend its begin entry until that is applied, then save the
 	// entry's index in the data directory.
-	if !t.incarnation.active.Load() {
+	if !t.incarnation.Active() {
 		t.incarnation.propose()
 	}
 	if !t.saved() {
 		t.saveTask.Wake()
 	}
 
-	// Retry or time out pending writes and reads.
-	t.proposer.resend()
-	t.proposer.rejectIfPartitioned()
-	t.reads.requestIndex()
-	t.reads.complete(true /* checkTimeouts */)
+	t.pipeline.Retry()
 
 	// Run the periodic work that is due.
-	newLeader := t.schedule.leaderFound.Swap(false)
+	newLeader := t.schedule.takeStatusRequest()
 	if newLeader || t.schedule.due(elapsedTicks, statusTicks) {
 		t.status.broadcast()
 		t.repair.wakeIfCorrupt()
@@ -98,18 +89,18 @@ func (t *ticker) step() time.Duration {
 	if newLeader {
 		t.sweeper.wake()
 	}
-	if t.leader.id.Load() == 0 && t.schedule.due(elapsedTicks, discoveryTicks) {
+	if t.leader.ID() == 0 && t.schedule.due(elapsedTicks, discoveryTicks) {
 		t.discovery.wake()
 	}
-	if t.schedule.due(elapsedTicks, reconcileTicks) && t.leader.isSelf.Load() {
+	if t.schedule.due(elapsedTicks, reconcileTicks) && t.leader.IsSelf() {
 		t.reconciler.reconcile()
 	}
 	t.router.flush()
-	t.driver.drive()
+	t.pipeline.Drive()
 	return t.schedule.nextDelay(t.idle())
 }
 
 // idle reports whether there is nothing that the ticker may have to retry or time out.
 func (t *ticker) idle() bool {
-	return t.saved() && t.outbox.inFlight() == 0 && t.reads.idle()
+	return t.saved() && t.pipeline.Idle()
 }

@@ -15,10 +15,9 @@ type tickSchedule struct {
 	leader *leaderState
 	peers  *peerTable
 
-	task     background.Task
-	activity activityTracker
-	// leaderFound requests an early status report, because a new leader needs its peers' clocks.
-	leaderFound atomic.Bool
+	task            background.Task
+	activity        background.Activity
+	statusRequested atomic.Bool
 
 	// Owned by the task.
 	ticks      int       // total so far
@@ -29,16 +28,22 @@ type tickSchedule struct {
 
 func (t *tickSchedule) start(step background.Step) {
 	t.lastTick, t.sleepTicks = t.cfg.Now(), 1
-	t.leaderFound.Store(true)
+	t.requestStatus()
 	t.task = t.cfg.Background.Start("ticker", t.cfg.TickInterval, step)
 }
 
 // wake records that there is pending work, and wakes the ticker if it is in an idle sleep.
 func (t *tickSchedule) wake() {
-	if t.activity.record() {
+	if t.activity.Record() {
 		t.task.Wake()
 	}
 }
+
+// requestStatus asks for a status report at the next tick, as when a new leader needs its peers' clocks.
+func (t *tickSchedule) requestStatus() { t.statusRequested.Store(true) }
+
+// takeStatusRequest reports whether requestStatus was called since the last call of this method.
+func (t *tickSchedule) takeStatusRequest() bool { return t.statusRequested.Swap(false) }
 
 // advance returns the number of ticks since the last step, capped at the planned sleep. A process that
 // was paused could not receive messages, so it must not count the pause as its peers' silence.
@@ -69,7 +74,7 @@ func (t *tickSchedule) due(elapsed, interval int) bool { return t.ticks%interval
 // follower skips the ticks before it last saw or lost its leader, because raft reset its election
 // timer then. After a pause it gets at most one, so that it can read its pending messages first.
 func (t *tickSchedule) raftTicks(elapsed int, now time.Time) int {
-	if t.leader.id.Load() == t.id {
+	if t.leader.ID() == t.id {
 		return elapsed
 	}
 	if t.late {
@@ -86,9 +91,9 @@ func (t *tickSchedule) raftTicks(elapsed int, now time.Time) int {
 // leader sleeps until its next heartbeat, and an idle follower until just before its earliest election
 // timeout.
 func (t *tickSchedule) nextDelay(idle bool) time.Duration {
-	now, leader := t.cfg.Now(), t.leader.id.Load()
+	now, leader := t.cfg.Now(), t.leader.ID()
 	ticks := 1
-	if leader != 0 && idle && t.activity.trySleep() {
+	if leader != 0 && idle && t.activity.TrySleep() {
 		ticks = t.cfg.HeartbeatTicks
 		if leader != t.id {
 			const marginTicks = 2 // how long before the election timeout to wake up

@@ -9,9 +9,8 @@ import (
 // tickHarness runs the tickSchedule of an idle node in virtual time.
 type tickHarness struct {
 	*tickSchedule
-	ticker *ticker // has no pending work
-	now    time.Time
-	next   time.Time // time of the next step
+	now  time.Time
+	next time.Time // time of the next step
 	// elapsed models raft's election timer: the ticks delivered since the last heartbeat.
 	elapsed int
 	steps   int
@@ -27,8 +26,6 @@ func newTickHarness(leader uint64) *tickHarness {
 	state := newLeaderState(e.cfg, h.now)
 	state.id.Store(leader)
 	h.tickSchedule = &tickSchedule{env: e, leader: state, peers: newPeerTable(e, state)}
-	h.ticker = &ticker{incarnation: new(incarnation), outbox: new(outbox), reads: new(readIndex), membership: new(membership)}
-	h.ticker.incarnation.active.Store(true)
 	h.lastTick, h.sleepTicks = h.now, 1
 	h.next = h.now.Add(h.cfg.TickInterval)
 	return h
@@ -39,7 +36,7 @@ func (h *tickHarness) run(until time.Time) {
 	for ; !h.next.After(until); h.steps++ {
 		h.now = h.next
 		h.elapsed += h.raftTicks(h.advance(h.now, h.cfg.TickInterval), h.now)
-		h.next = h.now.Add(h.nextDelay(h.ticker.idle()))
+		h.next = h.now.Add(h.nextDelay(true /* idle */))
 	}
 	h.now = until
 }
@@ -144,7 +141,7 @@ func TestActivityWakesTicker(t *testing.T) {
 	if h.next.Sub(h.now) <= h.cfg.TickInterval {
 		t.Fatal("the idle ticker is not sleeping")
 	}
-	if !h.activity.record() {
+	if !h.activity.Record() {
 		t.Error("activity did not wake the sleeping ticker")
 	}
 	h.next = h.now // simulate Wake
@@ -152,7 +149,7 @@ func TestActivityWakesTicker(t *testing.T) {
 	if wait := h.next.Sub(h.now); wait > h.cfg.TickInterval {
 		t.Errorf("after activity: got delay %v, want at most one tick", wait)
 	}
-	if h.activity.record() {
+	if h.activity.Record() {
 		t.Error("activity woke a ticker that was not sleeping")
 	}
 }

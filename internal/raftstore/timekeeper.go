@@ -63,11 +63,11 @@ func (s *clockState) logTime() time.Time { return s.value.Add(-s.rewind) }
 
 func (k *timekeeper) state() clockState {
 	var s clockState
-	k.replica.mu.RLock()
-	l := k.replica.ledger
+	ref := k.replica.Acquire()
+	l := ref.Ledger
 	s.rewind, s.lastTimestamp = time.Duration(l.Rewind())*time.Millisecond, l.LastTimestamp()
 	expiry, expiring := l.NextExpiry()
-	k.replica.mu.RUnlock()
+	ref.Release()
 
 	k.clock.advanceTo(time.UnixMilli(s.lastTimestamp))
 	voters := k.membership.voterIDs()
@@ -116,13 +116,14 @@ func (k *timekeeper) step() time.Duration {
 
 // leading reports whether this node is the leader and has applied the entries of all earlier leaders.
 func (k *timekeeper) leading() bool {
-	return k.leader.isSelf.Load() && k.reads.hasApplied(&freshness{term: k.leader.term.Load()})
+	_, appliedTerm := k.reads.applied()
+	return k.leader.IsSelf() && appliedTerm >= k.leader.Term()
 }
 
 // canMeasureDowntime reports whether the leader has waited long enough for the other voters. One that
 // has kept running would synchronize the clock, and any other could outvote a wrong clock.
 func (k *timekeeper) canMeasureDowntime(s *clockState) bool {
-	return s.complete || s.majority && k.cfg.Now().Sub(*k.leader.changedAt.Load()) >= aliveTimeout
+	return s.complete || s.majority && k.cfg.Now().Sub(k.leader.ChangedAt()) >= aliveTimeout
 }
 
 // slept reports whether the gap between log time and the wall clocks counts as time that the machine slept.
@@ -134,7 +135,7 @@ func (k *timekeeper) slept(s *clockState) bool {
 // advance moves the leader's clock forward to the wall clocks, and notifies the followers.
 func (k *timekeeper) advance(s *clockState) {
 	k.clock.syncTo(s.value.Add(s.offset), s.uptime)
-	k.schedule.leaderFound.Store(true)
+	k.schedule.requestStatus()
 }
 
 // reset runs on the leader and sets log time to the wall clocks. Like other commands, it is repeated
@@ -234,7 +235,7 @@ func (k *timekeeper) log(s *clockState) {
 
 // ready returns nil if the clock is synchronized, and otherwise the reason.
 func (k *timekeeper) ready() error {
-	if k.clock.synced.Load() {
+	if k.clock.Synced() {
 		return nil
 	}
 	if s := k.state(); k.problem(&s) == downtimeUnconfirmed {
@@ -246,7 +247,7 @@ func (k *timekeeper) ready() error {
 // checkDowntime returns an error while the downtime needs confirmation. The ledger may then be an old
 // copy, or hold counters that should have expired.
 func (k *timekeeper) checkDowntime() error {
-	if k.clock.synced.Load() {
+	if k.clock.Synced() {
 		return nil
 	}
 	s := k.state()

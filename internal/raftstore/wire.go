@@ -1,210 +1,94 @@
 package raftstore
 
-import (
-	"context"
-	"log/slog"
-	"time"
-)
-
-// env holds the immutable values that all components share.
-type env struct {
-	cfg    *Config
-	logger *slog.Logger
-	id     uint64 // this node's raft ID
-}
+import "time"
 
 // wire creates the components and connects them, bottom-up. It starts no tasks. The data directory
 // must be open, because it supplies the raft ID.
 func (s *Store) wire(start time.Time) {
-	// These are referenced by components that they depend on, so they are filled in later.
-	s.pipeline, s.checkpoints = new(pipeline), new(checkpointer)
-	s.health, s.repair = new(healthMonitor), new(repairRequester)
+	e := env{cfg: s.cfg, logger: s.cfg.Logger, lifecycle: s.lifecycle, id: s.id}
+	// Like the pipeline, these are called by components that they depend on, so they are filled in later.
+	s.sweeper, s.repair, s.admission = new(sweeper), new(repairRequester), new(admission)
 
-	s.clock = newClock(s.cfg)
-	s.leader = newLeaderState(s.cfg, start)
-	w := wiring{Store: s, inbox: new(combiningQueue[raftInput]), outbox: new(outbox), capacity: new(capacitySignal)}
-	w.peers = newPeerTable(s.env, s.leader)
-	w.router = &router{env: s.env, leader: s.leader, inbox: w.inbox}
-	w.schedule = &tickSchedule{env: s.env, leader: s.leader, peers: w.peers}
-
-	w.wireIdentity()
-	w.wireReads()
-	w.wireSnapshots()
-	w.wireAdmission()
-	w.wirePipeline()
-	w.wireCluster()
-	w.wireHealth()
-	s.lifecycle.onFailure = s.pipeline.halt
+	c := s.wireLayers(e, start)
+	status := &statusExchange{
+		env: e, replica: s.replica, clock: s.clock, leader: c.Leader, membership: c.Membership, peers: c.Peers,
+		freshness: s.pipeline.Freshness(), router: c.Router, pipeline: s.pipeline, capacity: &s.capacity,
+		appliedIndex: s.reads.lastApplied, fetching: s.fetcher.running,
+	}
+	s.wireMaintenance(e, c, status)
+	s.wireRequests(e, c, status)
 }
 
-// wiring exists only during Store.wire. It holds the components that Store itself does not call.
-type wiring struct {
-	*Store
-	inbox     *combiningQueue[raftInput]
-	outbox    *outbox
-	capacity  *capacitySignal
-	peers     *peerTable
-	router    *router
-	schedule  *tickSchedule
-	freshness *freshnessTracker
-	status    *statusExchange
-	prober    *prober
+// wireLayers creates the components of the subpackages, except for the health monitor.
+func (s *Store) wireLayers(e env, start time.Time) Components {
+	s.clock = newClock(clockOptions{
+		Now: s.cfg.Now, Suspended: s.cfg.Suspended, Offset: s.cfg.ClockOffset,
+		MaxSuspend: s.cfg.MaxDowntime, PeerTimeout: aliveTimeout,
+	})
+	c := newComponents(e, s.replica, s.clock, s.pipeline, start)
+	s.cluster = c
+	s.prober = newProber(e, c.Membership, c.Router)
+	s.server = newSnapshotServer(e, s.replica, c.Router, s.repair.report)
+	s.checkpoints = newCheckpointer(e, s.replica, c.Peers, s.server, s.pipeline, s.capacity.notify)
+	s.reclaimer = newReclaimer(e, s.replica, s.checkpoints)
+	s.pipeline.Init(e, Dependencies{
+		Replica: s.replica, Clock: s.clock, Cluster: c, Checkpoints: s.checkpoints,
+		OnApply: s.sweeper.wakeIfDue, OnLeaderLost: s.capacity.notify, ReportCorruption: s.repair.report,
+	})
+	s.reads = s.pipeline.Reads()
+	s.fetcher = newSnapshotFetcher(e, s.replica, c.Router, s.checkpoints, s.reads.lastApplied, s.installSnapshot)
+	return c
 }
 
-func (w *wiring) wireIdentity() {
-	w.membership = &membership{
-		env: w.env, lifecycle: w.lifecycle, replica: w.replica,
-		announced: make(map[uint64]string),
+// wireMaintenance creates the components that keep the node and its cluster in order.
+func (s *Store) wireMaintenance(e env, c Components, status *statusExchange) {
+	*s.sweeper = sweeper{
+		env: e, replica: s.replica, clock: s.clock, leader: c.Leader, admission: s.admission,
+		checkpoints: s.checkpoints, submit: s.Submit,
 	}
-	w.prober = &prober{
-		env: w.env, membership: w.membership, router: w.router, startTime: w.clock.started,
-		own: nodeHealth{Condition: Starting}, peers: make(map[uint64]*probedPeer),
-	}
-	w.incarnation = &incarnation{
-		env: w.env, replica: w.replica, clock: w.clock, leader: w.leader, membership: w.membership,
-		router: w.router,
-	}
-	w.handshake = &handshake{
-		env: w.env, lifecycle: w.lifecycle, replica: w.replica, membership: w.membership, peers: w.peers,
-		rejections: make(map[uint64]rejection),
-	}
-}
-
-func (w *wiring) wireReads() {
-	w.reads = &readIndex{
-		env: w.env, lifecycle: w.lifecycle, incarnation: w.incarnation, leader: w.leader,
-		membership: w.membership, inbox: w.inbox, schedule: w.schedule, driver: w.pipeline,
-	}
-	w.freshness = &freshnessTracker{reads: w.reads}
-	w.timekeeper = &timekeeper{
-		env: w.env, replica: w.replica, clock: w.clock, leader: w.leader, membership: w.membership,
-		reads: w.reads, router: w.router, schedule: w.schedule,
-		wakeSweep: func() { w.sweeper.wake() },
-	}
-	w.local = &localReader{
-		env: w.env, replica: w.replica, clock: w.clock, membership: w.membership, freshness: w.freshness,
-		timekeeper: w.timekeeper,
-	}
-}
-
-func (w *wiring) wireSnapshots() {
-	w.fetcher = &snapshotFetcher{
-		env: w.env, replica: w.replica, router: w.router, capacity: w.capacity, noSpace: &w.checkpoints.noSnapshotSpace,
-		appliedIndex: w.reads.lastApplied, install: w.installSnapshot,
-	}
-	w.server = &snapshotServer{
-		env: w.env, replica: w.replica, router: w.router,
-		repair: w.repair, checkpointLock: &w.checkpoints.mu,
-	}
-}
-
-func (w *wiring) wireAdmission() {
-	w.status = &statusExchange{
-		env: w.env, lifecycle: w.lifecycle, replica: w.replica, clock: w.clock, leader: w.leader,
-		membership: w.membership, peers: w.peers, freshness: w.freshness, router: w.router, inbox: w.inbox,
-		capacity:     w.capacity,
-		appliedIndex: w.reads.lastApplied, fetching: w.fetcher.running,
-	}
-	w.admission = &admission{
-		env: w.env, lifecycle: w.lifecycle, incarnation: w.incarnation, leader: w.leader,
-		membership: w.membership, handshake: w.handshake, status: w.status, checkpoints: w.checkpoints,
-		outbox: w.outbox, capacity: w.capacity, clock: w.clock, timekeeper: w.timekeeper, health: w.health, repair: w.repair,
-	}
-}
-
-// wirePipeline creates the stages, and the checkpointer and sweeper that the stages trigger.
-func (w *wiring) wirePipeline() {
-	completer := newCompleter()
-	writer := &logWriter{
-		env: w.env, lifecycle: w.lifecycle, replica: w.replica, router: w.router, inbox: w.inbox,
-		checkpoints: w.checkpoints, driver: w.pipeline,
-		startTime: w.clock.started,
-	}
-	*w.checkpoints = checkpointer{
-		env: w.env, replica: w.replica, peers: w.peers, capacity: w.capacity, writer: writer, driver: w.pipeline,
-		minSnapshotIndex: w.server.minIndex,
-	}
-	w.sweeper = &sweeper{
-		env: w.env, replica: w.replica, clock: w.clock, leader: w.leader, admission: w.admission,
-		checkpoints: w.checkpoints,
-		submit:      w.Submit,
-	}
-	w.reclaimer = &reclaimer{env: w.env, lifecycle: w.lifecycle, replica: w.replica, checkpoints: w.checkpoints}
-	proposer := &proposer{
-		env: w.env, lifecycle: w.lifecycle, incarnation: w.incarnation, clock: w.clock, leader: w.leader,
-		membership: w.membership, router: w.router, inbox: w.inbox, outbox: w.outbox, completer: completer,
-		reserveLog: writer.reserve,
-	}
-	applier := &applier{
-		env: w.env, lifecycle: w.lifecycle, replica: w.replica, incarnation: w.incarnation,
-		membership: w.membership, inbox: w.inbox, outbox: w.outbox, completer: completer, reads: w.reads,
-		checkpoints: w.checkpoints, sweeper: w.sweeper,
-		abort: proposer.abort,
-	}
-	catchUp := &catchUpReader{
-		env: w.env, lifecycle: w.lifecycle, replica: w.replica, inbox: w.inbox, driver: w.pipeline, repair: w.repair,
-	}
-	evaluator := &evaluator{
-		env: w.env, lifecycle: w.lifecycle, replica: w.replica, clock: w.clock, membership: w.membership,
-		inbox: w.inbox, driver: w.pipeline, pauseApply: &applier.paused,
-	}
-	evaluator.ctx, evaluator.stop = context.WithCancel(context.Background())
-	stepper := &stepper{
-		env: w.env, replica: w.replica, clock: w.clock, leader: w.leader, membership: w.membership,
-		peers: w.peers, freshness: w.freshness, router: w.router, outbox: w.outbox, reads: w.reads,
-		schedule: w.schedule, capacity: w.capacity, catchUp: catchUp, evaluator: evaluator, inbox: w.inbox,
-		appends: &writer.queue, applies: &applier.queue, backoff: electionBackoff{electionTicks: w.cfg.ElectionTicks},
-	}
-	*w.pipeline = pipeline{
-		env: w.env, lifecycle: w.lifecycle, replica: w.replica, router: w.router, reads: w.reads,
-		schedule: w.schedule, catchUp: catchUp, proposer: proposer, stepper: stepper, evaluator: evaluator,
-		writer: writer, applier: applier, completer: completer, membership: w.membership,
-	}
-}
-
-func (w *wiring) wireCluster() {
-	w.discovery = &discovery{
-		env: w.env, replica: w.replica, membership: w.membership, peers: w.peers,
-	}
-	w.failover = &failover{env: w.env, leader: w.leader, membership: w.membership, inbox: w.inbox, driver: w.pipeline}
-	w.receiver = &receiver{
-		env: w.env, lifecycle: w.lifecycle, replica: w.replica, leader: w.leader, peers: w.peers,
-		freshness: w.freshness, inbox: w.inbox, status: w.status, fetcher: w.fetcher, server: w.server,
-		reads: w.reads, prober: w.prober, failover: w.failover, driver: w.pipeline,
+	s.timekeeper = &timekeeper{
+		env: e, replica: s.replica, clock: s.clock, leader: c.Leader, membership: c.Membership, reads: s.reads,
+		router: c.Router, schedule: c.Schedule, wakeSweep: s.sweeper.wake,
 	}
 	reconciler := &reconciler{
-		env: w.env, replica: w.replica, clock: w.clock, peers: w.peers, router: w.router, inbox: w.inbox,
-		prober: w.prober,
+		env: e, replica: s.replica, clock: s.clock, peers: c.Peers, prober: s.prober, router: c.Router,
+		pipeline: s.pipeline,
 	}
-	w.admin = &admin{
-		env: w.env, lifecycle: w.lifecycle, replica: w.replica, leader: w.leader, membership: w.membership,
-		peers: w.peers, freshness: w.freshness, inbox: w.inbox, reconciler: reconciler, driver: w.pipeline,
-		prober: w.prober, repairs: &repairGranter{env: w.env, replica: w.replica, peers: w.peers, prober: w.prober},
-		requestCheckpoint: w.checkpoints.force, resetClock: w.timekeeper.reset,
+	repairs := &repairGranter{env: e, replica: s.replica, pipeline: s.pipeline, peers: c.Peers, prober: s.prober}
+	s.admin = &admin{
+		env: e, replica: s.replica, leader: c.Leader, membership: c.Membership, peers: c.Peers,
+		freshness: s.pipeline.Freshness(), pipeline: s.pipeline, reconciler: reconciler, prober: s.prober,
+		repairs: repairs, requestCheckpoint: s.checkpoints.force, resetClock: s.timekeeper.reset,
 	}
-	proposer := w.pipeline.proposer
-	w.ticker = &ticker{
-		env: w.env, lifecycle: w.lifecycle, schedule: w.schedule, incarnation: w.incarnation, leader: w.leader,
-		membership: w.membership, router: w.router, proposer: proposer, outbox: w.outbox, reads: w.reads,
-		status: w.status, sweeper: w.sweeper, discovery: w.discovery, reconciler: reconciler, driver: w.pipeline,
-		repair: w.repair, tickRaft: w.pipeline.stepper.tick,
+	s.health = newHealthMonitor(e, c.Leader, s.disk, s.prober, MonitoredNode{
+		Applied: s.reads.lastApplied, LogBytes: s.pipeline.WrittenBytes,
+		Problem: s.admission.problem, StepDown: reconciler.stepDown,
+	})
+	s.scrubber = &scrubber{env: e, replica: s.replica, repair: s.repair}
+	*s.repair = repairRequester{
+		env: e, replica: s.replica, admin: s.admin, diverged: status.diverged.Load, rescrub: s.scrubber.wake,
+	}
+	s.ticker = &ticker{
+		env: e, schedule: c.Schedule, incarnation: c.Incarnation, leader: c.Leader, membership: c.Membership,
+		router: c.Router, pipeline: s.pipeline, status: status, sweeper: s.sweeper, discovery: c.Discovery,
+		reconciler: reconciler, repair: s.repair,
 	}
 }
 
-func (w *wiring) wireHealth() {
-	*w.health = healthMonitor{
-		env: w.env, lifecycle: w.lifecycle, leader: w.leader, disk: w.disk, prober: w.prober, reads: w.reads,
-		problem: w.admission.problem, logBytes: &w.pipeline.writer.bytes, stepDown: w.admin.reconciler.stepDown,
+// wireRequests creates the components that writes, reads and peer messages meet first.
+func (s *Store) wireRequests(e env, c Components, status *statusExchange) {
+	*s.admission = admission{
+		env: e, incarnation: c.Incarnation, leader: c.Leader, membership: c.Membership, handshake: c.Handshake,
+		status: status, checkpoints: s.checkpoints, pipeline: s.pipeline, clock: s.clock,
+		timekeeper: s.timekeeper, health: s.health, repair: s.repair,
 	}
-	w.disk.onWrite = w.health.recordWrite
-	w.scrubber = &scrubber{env: w.env, replica: w.replica, checkpoints: w.checkpoints, repair: w.repair}
-	*w.repair = repairRequester{
-		env: w.env, lifecycle: w.lifecycle, replica: w.replica, admin: w.admin,
-		diverged: w.status.diverged.Load, rescrub: w.scrubber.wake,
+	s.local = &localReader{
+		env: e, replica: s.replica, clock: s.clock, membership: c.Membership,
+		freshness: s.pipeline.Freshness(), timekeeper: s.timekeeper,
 	}
-	w.replica.onCorruption = func(err error) {
-		if w.repair.report(err); w.membership.soleMember.Load() {
-			w.lifecycle.fail(err) // no repair is coming, and requests have begun to fail
-		}
+	s.receiver = &receiver{
+		env: e, replica: s.replica, leader: c.Leader, peers: c.Peers, reads: s.reads,
+		freshness: s.pipeline.Freshness(), pipeline: s.pipeline, status: status, prober: s.prober,
+		failover: c.Failover, fetcher: s.fetcher, server: s.server,
 	}
 }

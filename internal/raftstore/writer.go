@@ -23,20 +23,20 @@ import (
 //
 // Three mechanisms protect the log:
 //
-//   - replica.mu, held for reading, keeps the log from being closed or replaced.
+//   - A replica.Ref keeps the log from being closed or replaced.
 //   - The claim on queue admits one goroutine at a time, so appends stay in order.
 //   - mu serializes that goroutine with the proposer, which calls reserve without the claim.
 type logWriter struct {
 	env
-	lifecycle   *lifecycle
 	replica     *replica
+	attached    *attachment
 	router      *router
 	inbox       *combiningQueue[raftInput]
 	checkpoints *checkpointer
-	driver      driver
+	driver      *pipeline
 	startTime   time.Time // origin of lastWrite
 
-	queue       combiningQueue[*message]
+	queue       combiningQueue[*raftpb.Message]
 	confirmTask background.Task // runs runConfirmTask
 
 	// mu serializes calls to the log's Append, Reserve and ConfirmLastFrame methods.
@@ -47,7 +47,7 @@ type logWriter struct {
 	entries     []wal.Entry     // reused buffer for one write
 	raftEntries []*raftpb.Entry // the same entries in raft's representation
 
-	outOfSpace  atomic.Bool  // appends are paused until resume is called
+	outOfSpace  atomic.Bool  // appends are paused until ResumeAppends is called
 	slow        atomic.Bool  // the last write took longer than slowWrite
 	unconfirmed atomic.Bool  // the last write has not been confirmed yet
 	lastWrite   atomic.Int64 // nanoseconds since startTime
@@ -84,7 +84,7 @@ func (w *logWriter) process() bool {
 			// without this node until it has space.
 			w.outOfSpace.Store(true)
 			w.queue.requeue(msgs) // also releases the claim
-			w.checkpoints.wake()  // it polls for free space and calls resume
+			w.checkpoints.wake()  // it polls for free space and calls ResumeAppends
 			return true
 		}
 		if err != nil {
@@ -103,7 +103,7 @@ func (w *logWriter) process() bool {
 
 // writePrefix persists a prefix of msgs with at most one durable write, and returns the prefix's
 // length.
-func (w *logWriter) writePrefix(msgs []*message) (n int, err error) {
+func (w *logWriter) writePrefix(msgs []*raftpb.Message) (n int, err error) {
 	defer func() { w.entries, w.raftEntries = reuse.Reset(w.entries), reuse.Reset(w.raftEntries) }()
 	state := w.state
 	mustSync := false
@@ -133,7 +133,7 @@ func (w *logWriter) writePrefix(msgs []*message) (n int, err error) {
 	}
 	start := w.cfg.Now()
 	w.mu.Lock()
-	err = w.replica.log.Append(state, w.entries)
+	err = w.attached.log.Append(state, w.entries)
 	w.mu.Unlock()
 	if err != nil {
 		return 0, err
@@ -161,7 +161,7 @@ func (w *logWriter) writePrefix(msgs []*message) (n int, err error) {
 
 // acknowledge delivers the responses that raft attached to m. The entries, term and vote in m must
 // already be durable.
-func (w *logWriter) acknowledge(m *message) {
+func (w *logWriter) acknowledge(m *raftpb.Message) {
 	for _, r := range m.GetResponses() {
 		if r.GetTo() == w.id {
 			w.inbox.put(raftInput{message: r})
@@ -175,16 +175,16 @@ func (w *logWriter) acknowledge(m *message) {
 func (w *logWriter) reserve(bytes int) error {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	return w.replica.log.Reserve(bytes)
+	return w.attached.log.Reserve(bytes)
 }
 
-// isOutOfSpace reports whether appends are paused because the disk is full.
-func (w *logWriter) isOutOfSpace() bool { return w.outOfSpace.Load() }
+// OutOfSpace implements snapshot.WritePath.
+func (p *pipeline) OutOfSpace() bool { return p.writer.outOfSpace.Load() }
 
-// resume retries the queued appends after the log ran out of space.
-func (w *logWriter) resume() {
-	w.outOfSpace.Store(false)
-	w.driver.wake()
+// ResumeAppends implements snapshot.WritePath.
+func (p *pipeline) ResumeAppends() {
+	p.writer.outOfSpace.Store(false)
+	p.Wake()
 }
 
 // confirmDelay is how long the log must be idle before its last write is confirmed.
@@ -192,13 +192,13 @@ const confirmDelay = 10 * time.Millisecond
 
 // runConfirmTask is the step of the task that confirms the last write once the log is idle.
 func (w *logWriter) runConfirmTask() time.Duration {
-	w.replica.mu.RLock()
+	ref := w.replica.Acquire()
 	retryIn, err := w.confirmIfIdle(w.cfg.Now())
-	w.replica.mu.RUnlock()
+	ref.Release()
 	if err != nil {
 		w.lifecycle.fail(fmt.Errorf("mark log durable: %w", err))
 	}
-	w.driver.drive() // process any appends that arrived while the queue was claimed
+	w.driver.Drive() // process any appends that arrived while the queue was claimed
 	if retryIn == 0 {
 		return background.Never // the next write wakes the task
 	}
@@ -222,5 +222,5 @@ func (w *logWriter) confirmIfIdle(now time.Time) (retryIn time.Duration, err err
 	w.unconfirmed.Store(false)
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	return 0, w.replica.log.ConfirmLastFrame()
+	return 0, w.attached.log.ConfirmLastFrame()
 }

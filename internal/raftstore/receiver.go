@@ -1,0 +1,113 @@
+package raftstore
+
+import (
+	"fmt"
+	"slices"
+
+	"go.etcd.io/raft/v3/raftpb"
+	"google.golang.org/protobuf/proto"
+)
+
+// receiver dispatches messages from peers to the components that handle them.
+type receiver struct {
+	env
+	replica   *replica
+	leader    *leaderState
+	peers     *peerTable
+	reads     *readIndex
+	freshness *freshnessTracker
+	pipeline  *pipeline
+	status    *statusExchange
+	prober    *prober
+	failover  *failover
+	fetcher   *snapshotFetcher
+	server    *snapshotServer
+}
+
+// receive handles one message, without waiting for the disk. more is true if another message is ready to
+// be delivered.
+func (r *receiver) receive(from uint64, kind uint8, payload []byte, more bool) {
+	if r.lifecycle.stopped() {
+		return
+	}
+	r.dispatch(from, kind, payload)
+	if !more { // messages that arrive together share one log write
+		r.pipeline.Drive()
+	}
+}
+
+func (r *receiver) dispatch(from uint64, kind uint8, payload []byte) {
+	now := r.cfg.Now()
+	r.peers.markSeen(from, now)
+	switch kind {
+	case kindRaft:
+		m := new(raftpb.Message)
+		if err := proto.Unmarshal(payload, m); err != nil || m.GetFrom() != from || m.GetTo() != r.id || m.GetType() == raftpb.MsgSnap {
+			r.logger.Warn("dropping invalid raft message", "member", from, "type", m.GetType().String(), "error", err)
+			return
+		}
+		if claimsLeadership(m) && r.prober.steppedAside(from) {
+			return // a transfer needs several round trips, which a slow network may never complete in time
+		}
+		if err := r.pipeline.checkForRollback(m); err != nil {
+			r.lifecycle.fail(err)
+			return
+		}
+		if err := r.checkLeaderCompleteness(m); err != nil {
+			r.lifecycle.fail(err)
+			return
+		}
+		if t := m.GetType(); from == r.leader.ID() && (t == raftpb.MsgApp || t == raftpb.MsgHeartbeat) {
+			r.peers.markLeaderSeen(now)
+			if t == raftpb.MsgApp { // a heartbeat may understate the commit index
+				r.freshness.observeCommit(m.GetCommit(), m.GetTerm(), now)
+			}
+		}
+		r.pipeline.Step(m)
+	case kindForward, kindForwardCalls:
+		r.pipeline.ProposeForwarded(from, payload, kind == kindForwardCalls)
+	case kindStatus:
+		r.status.receive(from, payload)
+	case kindProbe:
+		r.prober.receive(from, payload, now)
+		if r.prober.steppedAside(from) {
+			r.failover.abandon(from)
+		}
+	case kindSnapshot:
+		r.fetcher.fetchFrom(from)
+	case kindFetch:
+		r.server.handleRequest(from, payload)
+	case kindChunk:
+		r.fetcher.handleChunk(from, payload)
+	}
+}
+
+// checkLeaderCompleteness marks this node as diverged if m is an append from a leader that lacks the last applied
+// entry. Raft rules that out (Raft paper, section 5.4), and so does not check for it. It can still happen if the data
+// directories of a majority are rolled back.
+func (r *receiver) checkLeaderCompleteness(m *raftpb.Message) error {
+	if m.GetType() != raftpb.MsgApp {
+		return nil
+	}
+	// A deposed leader may lack the entry, even if its term is later than the entry's (figure 8 of the paper).
+	index, term := r.reads.applied()
+	if m.GetTerm() < max(term, r.leader.Term()) {
+		return nil
+	}
+	// Terms never decrease within a log.
+	conflicts := func(i, t uint64) bool { return i <= index && t > term || i >= index && t < term }
+	entryConflicts := func(e *raftpb.Entry) bool { return conflicts(e.GetIndex(), e.GetTerm()) }
+	if conflicts(m.GetIndex(), m.GetLogTerm()) || slices.ContainsFunc(m.Entries, entryConflicts) {
+		return r.replica.markDiverged(fmt.Sprintf("the leader lacks the committed entry %d", index))
+	}
+	return nil
+}
+
+// claimsLeadership reports whether a message helps its sender to become or to remain the leader.
+func claimsLeadership(m *raftpb.Message) bool {
+	switch m.GetType() {
+	case raftpb.MsgApp, raftpb.MsgHeartbeat, raftpb.MsgPreVote, raftpb.MsgVote:
+		return true
+	}
+	return false
+}
