@@ -33,7 +33,8 @@ ALL_PACKAGES := ./... $(CLIENT)/...
 # Packages whose short tests run under the race detector in CI. The long tier adds the others.
 RACE_PACKAGES := $(CLIENT)/... ./internal/testutil/clienttest \
 	./internal/api/respapi ./internal/auth ./internal/background ./internal/limit/... ./internal/network/... \
-	./internal/node/... ./internal/pool ./internal/raftstore ./internal/reload ./internal/tablestore/ring
+	./internal/node/... ./internal/pool ./internal/raftstore ./internal/raftstore/pipeline \
+	./internal/reload ./internal/tablestore/ring
 
 include scripts/long.mk
 

@@ -12,23 +12,27 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 
 	"github.com/quipudb/quipu/internal/ledger"
+	"github.com/quipudb/quipu/internal/raftstore/cluster"
 	"github.com/quipudb/quipu/internal/raftstore/datadir"
+	"github.com/quipudb/quipu/internal/raftstore/health"
+	"github.com/quipudb/quipu/internal/raftstore/pipeline"
+	"github.com/quipudb/quipu/internal/raftstore/replica"
 )
 
 // admin executes membership commands from operators and joining nodes, and lists the members.
 type admin struct {
-	env
-	replica           *replica
-	leader            *leaderState
-	membership        *membership
-	peers             *peerTable
-	freshness         *freshnessTracker
-	pipeline          *pipeline
+	replica.Env
+	replica           *replica.Replica
+	leader            *cluster.Leader
+	membership        *cluster.Membership
+	peers             *cluster.Peers
+	freshness         *pipeline.FreshnessTracker
+	pipeline          *pipeline.Pipeline
 	reconciler        *reconciler
-	prober            *prober
+	prober            *health.Prober
 	repairs           *repairGranter
 	requestCheckpoint func()
-	resetClock        func() response
+	resetClock        func() cluster.Response
 }
 
 // maxMembers is the maximum number of members, including learners.
@@ -36,48 +40,48 @@ const maxMembers = 16
 
 // handleCall executes an encoded command and returns the encoded response.
 func (a *admin) handleCall(ctx context.Context, request []byte) ([]byte, error) {
-	var c command
+	var c cluster.Command
 	if err := json.Unmarshal(request, &c); err != nil {
 		return nil, fmt.Errorf("malformed command: %w", err)
 	}
 	r := a.execute(ctx, c)
-	r.Cluster = a.replica.node().Cluster
+	r.Cluster = a.replica.Node().Cluster
 	return json.Marshal(r)
 }
 
 // execute runs a command once, forwarding it to the leader if necessary.
-func (a *admin) execute(ctx context.Context, c command) response {
-	if c.Action == actionIdentify {
-		return response{State: stateDone, ID: a.id, HasLeader: a.leader.ID() != 0}
+func (a *admin) execute(ctx context.Context, c cluster.Command) cluster.Response {
+	if c.Action == cluster.ActionIdentify {
+		return cluster.Response{State: cluster.StateDone, ID: a.ID, HasLeader: a.leader.ID() != 0}
 	}
 	if a.leader.IsSelf() {
 		defer a.pipeline.Drive()
 		switch c.Action {
-		case actionJoin:
+		case cluster.ActionJoin:
 			return a.join(c)
-		case actionRemove:
+		case cluster.ActionRemove:
 			return a.remove(c.Name)
-		case actionTransfer:
+		case cluster.ActionTransfer:
 			return a.transferLeadership(c.Name)
-		case actionRepair:
+		case cluster.ActionRepair:
 			return a.repairs.grant(c)
-		case actionResetClock:
+		case cluster.ActionResetClock:
 			return a.resetClock()
 		}
-		return rejectedResponse("unknown command %q", c.Action)
+		return cluster.RejectedResponse("unknown command %q", c.Action)
 	}
 	leader := a.leader.ID()
-	for _, m := range a.replica.members() {
+	for _, m := range a.replica.Members() {
 		if m.ID == leader && m.Peer != "" && !c.Forwarded {
 			c.Forwarded = true
-			r, err := sendCommand(ctx, a.cfg.Transport, m.Peer, c)
+			r, err := cluster.SendCommand(ctx, a.Config.Transport, m.Peer, c)
 			if err != nil {
-				return pendingResponse(fmt.Sprintf("leader %q is unreachable: %v", m.Name, err))
+				return cluster.PendingResponse(fmt.Sprintf("leader %q is unreachable: %v", m.Name, err))
 			}
 			return r
 		}
 	}
-	return pendingResponse("no leader is known")
+	return cluster.PendingResponse("no leader is known")
 }
 
 func findMember(members []ledger.Member, name string) *ledger.Member {
@@ -96,75 +100,75 @@ const maxMessageDelay = time.Second
 // lost its data directory and replaces that member. Having seen the old member recently does not prove
 // a name conflict, because it may just have been killed. The join is rejected only if the old member
 // keeps sending messages while the new node waits.
-func (a *admin) join(c command) response {
-	members := a.replica.members()
+func (a *admin) join(c cluster.Command) cluster.Response {
+	members := a.replica.Members()
 	old := findMember(members, c.Name)
 	switch {
 	case old != nil && old.JoinKey == c.JoinKey:
-		return response{State: stateDone, ID: old.ID}
-	case c.Version < a.replica.ledgerVersion():
-		return rejectedResponse("the cluster uses ledger version %d, but this node supports at most %d; upgrade it to a newer release",
-			a.replica.ledgerVersion(), c.Version)
-	case old != nil && a.peers.silentFor(old.ID, a.cfg.Now()) < aliveTimeout:
-		if !a.peers.seenWithin(old.ID, c.Waited-maxMessageDelay) {
-			return pendingResponse(fmt.Sprintf("a node named %q was seen recently; waiting to confirm that it has stopped", c.Name))
+		return cluster.Response{State: cluster.StateDone, ID: old.ID}
+	case c.Version < a.replica.LedgerVersion():
+		return cluster.RejectedResponse("the cluster uses ledger version %d, but this node supports at most %d; upgrade it to a newer release",
+			a.replica.LedgerVersion(), c.Version)
+	case old != nil && a.peers.SilentFor(old.ID, a.Config.Now()) < cluster.AliveTimeout:
+		if !a.peers.SeenWithin(old.ID, c.Waited-maxMessageDelay) {
+			return cluster.PendingResponse(fmt.Sprintf("a node named %q was seen recently; waiting to confirm that it has stopped", c.Name))
 		}
-		return rejectedResponse("a node named %q belongs to the cluster and is alive; "+
+		return cluster.RejectedResponse("a node named %q belongs to the cluster and is alive; "+
 			"choose another name with --node, or remove that node", c.Name)
 	case old == nil && len(members) >= maxMembers:
-		return rejectedResponse("the cluster already has the maximum of %d members", len(members))
+		return cluster.RejectedResponse("the cluster already has the maximum of %d members", len(members))
 	}
-	if a.replica.firstIndex() == 1 {
+	if a.replica.FirstIndex() == 1 {
 		// A new member must start from a snapshot, because the log does not record the initial voter.
 		a.requestCheckpoint()
-		return pendingResponse("waiting for the cluster's first checkpoint")
+		return cluster.PendingResponse("waiting for the cluster's first checkpoint")
 	}
-	id := a.replica.nextMemberID()
+	id := a.replica.NextMemberID()
 	change := newConfChange(raftpb.ConfChangeAddLearnerNode, id)
 	ledgerChange := ledger.MembershipChange{Add: []ledger.Member{{ID: id, Name: c.Name, JoinKey: c.JoinKey, Peer: c.Peer}}}
 	if old != nil {
 		if reason := a.quorumProblemWithout(old.ID); reason != "" {
-			return pendingResponse(reason)
+			return cluster.PendingResponse(reason)
 		}
 		change.Changes = append(change.Changes, newConfChange(raftpb.ConfChangeRemoveNode, old.ID).Changes...)
 		ledgerChange.Remove = []ledger.Removal{{ID: old.ID}}
 	}
 	a.reconciler.proposeMemberChange(change, &ledgerChange)
-	return pendingResponse("the node is being added")
+	return cluster.PendingResponse("the node is being added")
 }
 
 // remove removes a node permanently. A leader that is asked to remove itself steps down first.
-func (a *admin) remove(name string) response {
-	m := findMember(a.replica.members(), name)
+func (a *admin) remove(name string) cluster.Response {
+	m := findMember(a.replica.Members(), name)
 	if m == nil {
-		return response{State: stateDone}
+		return cluster.Response{State: cluster.StateDone}
 	}
-	if m.ID == a.id {
+	if m.ID == a.ID {
 		if a.membership.SoleVoter() {
-			return rejectedResponse("node %q is the only voter", name)
+			return cluster.RejectedResponse("node %q is the only voter", name)
 		}
 		a.reconciler.stepDown()
-		return pendingResponse("the node is the leader; transferring leadership first")
+		return cluster.PendingResponse("the node is the leader; transferring leadership first")
 	}
 	if reason := a.quorumProblemWithout(m.ID); reason != "" {
-		return rejectedResponse("%s", reason)
+		return cluster.RejectedResponse("%s", reason)
 	}
 	removal := ledger.MembershipChange{Remove: []ledger.Removal{{ID: m.ID, Permanent: true}}}
 	a.reconciler.proposeMemberChange(newConfChange(raftpb.ConfChangeRemoveNode, m.ID), &removal)
-	return pendingResponse("the node is being removed")
+	return cluster.PendingResponse("the node is being removed")
 }
 
 // quorumProblemWithout explains why removing a member would leave the cluster without a live majority.
 // It returns "" if the removal is safe.
 func (a *admin) quorumProblemWithout(excluded uint64) string {
-	now := a.cfg.Now()
+	now := a.Config.Now()
 	voters, alive := 0, 0
-	for id := range a.pipeline.raftStatus().Config.Voters.IDs() {
+	for id := range a.pipeline.RaftStatus().Config.Voters.IDs() {
 		if id == excluded {
 			continue
 		}
 		voters++
-		if a.peers.silentFor(id, now) < aliveTimeout {
+		if a.peers.SilentFor(id, now) < cluster.AliveTimeout {
 			alive++
 		}
 	}
@@ -175,30 +179,30 @@ func (a *admin) quorumProblemWithout(excluded uint64) string {
 }
 
 // transferLeadership starts to transfer leadership to the named voter.
-func (a *admin) transferLeadership(name string) response {
-	m := findMember(a.replica.members(), name)
+func (a *admin) transferLeadership(name string) cluster.Response {
+	m := findMember(a.replica.Members(), name)
 	switch {
 	case m == nil:
-		return rejectedResponse("node %q not found", name)
-	case m.ID == a.id:
-		return response{State: stateDone}
+		return cluster.RejectedResponse("node %q not found", name)
+	case m.ID == a.ID:
+		return cluster.Response{State: cluster.StateDone}
 	}
-	if _, isVoter := a.pipeline.raftStatus().Config.Voters.IDs()[m.ID]; !isVoter {
-		return rejectedResponse("node %q is not a voter", name)
+	if _, isVoter := a.pipeline.RaftStatus().Config.Voters.IDs()[m.ID]; !isVoter {
+		return cluster.RejectedResponse("node %q is not a voter", name)
 	}
-	if a.peers.silentFor(m.ID, a.cfg.Now()) >= aliveTimeout {
-		return rejectedResponse("node %q is dead", name) // raft would drop writes during each attempt
+	if a.peers.SilentFor(m.ID, a.Config.Now()) >= cluster.AliveTimeout {
+		return cluster.RejectedResponse("node %q is dead", name) // raft would drop writes during each attempt
 	}
-	if !a.prober.mayLead(m.ID) {
-		return rejectedResponse("node %q cannot lead while its condition is %s", name, a.prober.conditionOf(m.ID))
+	if !a.prober.MayLead(m.ID) {
+		return cluster.RejectedResponse("node %q cannot lead while its condition is %s", name, a.prober.ConditionOf(m.ID))
 	}
 	a.pipeline.Call(func(node *raft.RawNode) { node.TransferLeader(m.ID) })
-	return pendingResponse("transferring leadership")
+	return cluster.PendingResponse("transferring leadership")
 }
 
 // stepDown implements Store.StepDown.
 func (a *admin) stepDown() {
-	if a.leader.IsSelf() && !a.membership.SoleVoter() && a.lifecycle.err() == nil {
+	if a.leader.IsSelf() && !a.membership.SoleVoter() && a.Lifecycle.Err() == nil {
 		a.reconciler.stepDown()
 		a.pipeline.Drive()
 	}
@@ -207,13 +211,13 @@ func (a *admin) stepDown() {
 const commandPollInterval = 50 * time.Millisecond
 
 // executeUntilDone repeats a command until it is done, it is rejected or ctx expires.
-func (a *admin) executeUntilDone(ctx context.Context, c command) error {
+func (a *admin) executeUntilDone(ctx context.Context, c cluster.Command) error {
 	for {
 		r := a.execute(ctx, c)
 		switch r.State {
-		case stateDone:
+		case cluster.StateDone:
 			return nil
-		case stateRejected:
+		case cluster.StateRejected:
 			return fmt.Errorf("%w: %s", ErrRejected, r.Reason)
 		}
 		select {
@@ -233,7 +237,7 @@ type Member struct {
 	// "unknown" while it is joining, and for three seconds after the start or a leader change.
 	// State does not depend on Config.DeadAfter.
 	Role, State      string
-	Condition        Condition
+	Condition        health.Condition
 	Peer, HTTP, RESP string
 	// Incarnation is the ID of the member's latest incarnation.
 	Incarnation string
@@ -246,7 +250,7 @@ type Member struct {
 }
 
 // Healthy reports whether the member is alive and reports no problem.
-func (m Member) Healthy() bool { return m.State == "alive" && m.Condition == Healthy }
+func (m Member) Healthy() bool { return m.State == "alive" && m.Condition == health.Healthy }
 
 // listedVoters returns the voters to report. A joint configuration still needs a majority of the old voters.
 // Reporting the new voters before it ends would suggest that the cluster can already lose the old ones.
@@ -262,17 +266,17 @@ func (a *admin) listMembers() []Member {
 	ref := a.replica.Acquire()
 	members := ref.Ledger.Members()
 	applied, _ := ref.Ledger.Applied()
-	cs, _ := confState(ref.Ledger, a.id)
+	cs, _ := cluster.ConfState(ref.Ledger, a.ID)
 	ref.Release()
-	leader, now := a.leader.ID(), a.cfg.Now()
-	committed := max(applied, a.freshness.commitIndex())
+	leader, now := a.leader.ID(), a.Config.Now()
+	committed := max(applied, a.freshness.CommitIndex())
 	voters := listedVoters(cs)
 	out := make([]Member, len(members))
 	for i, m := range members {
 		view := &out[i]
 		*view = Member{
 			Name: m.Name, ID: m.ID, Role: "learner", State: "unknown", Peer: m.Peer, HTTP: m.HTTP, RESP: m.RESP,
-			Incarnation: datadir.ID(m.Incarnation).String(), LastSeenMs: -1, Condition: a.prober.conditionOf(m.ID),
+			Incarnation: datadir.ID(m.Incarnation).String(), LastSeenMs: -1, Condition: a.prober.ConditionOf(m.ID),
 		}
 		switch {
 		case m.ID == leader:
@@ -280,24 +284,24 @@ func (a *admin) listMembers() []Member {
 		case slices.Contains(voters, m.ID):
 			view.Role = "voter"
 		}
-		if m.ID == a.id {
+		if m.ID == a.ID {
 			view.State = "alive"
 			view.Applied = applied
 			view.Lag = committed - applied
 			view.LastSeenMs = 0
-			view.Version = a.cfg.Build
+			view.Version = a.Config.Build
 			continue
 		}
-		report, _ := a.peers.report(m.ID)
+		report, _ := a.peers.Report(m.ID)
 		view.Applied, view.Version = report.Applied, report.Build
 		view.Lag = committed - min(committed, report.Applied)
-		if at, seen := a.peers.lastSeen(m.ID); seen {
+		if at, seen := a.peers.LastSeen(m.ID); seen {
 			view.LastSeenMs = now.Sub(at).Milliseconds()
 			view.State = "dead"
-			if now.Sub(at) < aliveTimeout {
+			if now.Sub(at) < cluster.AliveTimeout {
 				view.State, view.Lag = "alive", report.Lag
 			}
-		} else if m.IncarnationIndex > 0 && a.peers.silentFor(m.ID, now) >= aliveTimeout {
+		} else if m.IncarnationIndex > 0 && a.peers.SilentFor(m.ID, now) >= cluster.AliveTimeout {
 			view.State = "dead" // it failed before this node started
 		}
 	}

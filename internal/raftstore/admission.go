@@ -7,38 +7,44 @@ import (
 	"sync/atomic"
 
 	"github.com/quipudb/quipu/clients/go/quipu"
+	"github.com/quipudb/quipu/internal/raftstore/cluster"
+	"github.com/quipudb/quipu/internal/raftstore/health"
+	"github.com/quipudb/quipu/internal/raftstore/logclock"
+	"github.com/quipudb/quipu/internal/raftstore/pipeline"
+	"github.com/quipudb/quipu/internal/raftstore/replica"
+	"github.com/quipudb/quipu/internal/raftstore/snapshot"
 	"github.com/quipudb/quipu/internal/store"
 )
 
 // admission decides whether the node accepts writes, and how many batches may be in flight. It only
 // reads the state of other components.
 type admission struct {
-	env
-	incarnation *incarnation
-	leader      *leaderState
-	membership  *membership
-	handshake   *handshake
+	replica.Env
+	incarnation *cluster.Incarnation
+	leader      *cluster.Leader
+	membership  *cluster.Membership
+	handshake   *cluster.Handshake
 	status      *statusExchange
-	checkpoints *checkpointer
-	pipeline    *pipeline
-	clock       *clock
+	checkpoints *snapshot.Checkpointer
+	pipeline    *pipeline.Pipeline
+	clock       *logclock.Clock
 	timekeeper  *timekeeper
-	health      *healthMonitor
+	health      *health.Monitor
 	repair      *repairRequester
 }
 
 // check returns CodeOK if the node accepts writes, and otherwise the code to reject them with.
 func (a *admission) check() quipu.Code {
 	switch {
-	case a.lifecycle.stopped(), !a.incarnation.Active(), !a.clock.Synced():
+	case a.Lifecycle.Stopped(), !a.incarnation.Active(), !a.clock.Synced():
 		return quipu.CodeNotReady
-	case a.checkpoints.diskFull():
+	case a.checkpoints.DiskFull():
 		return quipu.CodeDiskFull
 	case a.status.diverged.Load():
 		return quipu.CodeNotReady
-	case a.leader.partitioned():
+	case a.leader.Partitioned():
 		return quipu.CodeNoMajority
-	case a.checkpoints.Failing() && a.checkpoints.backlogged():
+	case a.checkpoints.Failing() && a.checkpoints.Backlogged():
 		return quipu.CodeBusy // checkpoints are failing, so the backlog may never clear
 	}
 	return quipu.CodeOK
@@ -54,7 +60,7 @@ func (a *admission) maxInFlight() int {
 	switch {
 	case a.check() != quipu.CodeOK:
 		return math.MaxInt
-	case a.checkpoints.backlogged():
+	case a.checkpoints.Backlogged():
 		return 0
 	case a.leader.ID() == 0:
 		return store.MaxCachedResults + 1
@@ -66,19 +72,19 @@ func (a *admission) maxInFlight() int {
 
 // ready implements Store.Ready.
 func (a *admission) ready() error {
-	if err := a.lifecycle.err(); err != nil {
+	if err := a.Lifecycle.Err(); err != nil {
 		return err
 	}
-	if a.checkpoints.diskFull() {
+	if a.checkpoints.DiskFull() {
 		return quipu.ErrDiskFull
 	}
 	if a.status.diverged.Load() {
 		return errors.New("replicas have diverged and no checksum has a majority")
 	}
-	leaderless := a.leader.leaderlessFor()
+	leaderless := a.leader.LeaderlessFor()
 	// A node that is still starting gets no grace period.
-	if leaderless > a.cfg.LeaderlessGrace || (leaderless > 0 && !a.incarnation.Active()) {
-		if id, reason, ok := a.handshake.recentRejection(); ok {
+	if leaderless > a.Config.LeaderlessGrace || (leaderless > 0 && !a.incarnation.Active()) {
+		if id, reason, ok := a.handshake.RecentRejection(); ok {
 			return fmt.Errorf("no leader is known; member %d rejected this node: %s", id, reason)
 		}
 		return errors.New("no leader is known: a majority of the voters is unreachable")
@@ -89,22 +95,22 @@ func (a *admission) ready() error {
 	if !a.incarnation.Active() {
 		return errors.New("the node is catching up with its cluster")
 	}
-	return a.health.ready()
+	return a.health.Ready()
 }
 
 // problem returns the node's condition, apart from its speed.
-func (a *admission) problem() Condition {
+func (a *admission) problem() health.Condition {
 	switch {
 	case a.status.diverged.Load():
-		return Diverged
+		return health.Diverged
 	case a.repair.corrupt():
-		return Corrupt
-	case a.checkpoints.diskFull():
-		return DiskFull
+		return health.Corrupt
+	case a.checkpoints.DiskFull():
+		return health.DiskFull
 	case !a.incarnation.Active():
-		return Starting
+		return health.Starting
 	}
-	return Healthy
+	return health.Healthy
 }
 
 // capacitySignal notifies the pool that MaxInFlight has grown although no batch has completed.

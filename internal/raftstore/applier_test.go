@@ -13,6 +13,9 @@ import (
 	"github.com/quipudb/quipu/internal/ledger"
 	"github.com/quipudb/quipu/internal/ledger/pebblekv"
 	"github.com/quipudb/quipu/internal/pool"
+	"github.com/quipudb/quipu/internal/raftstore/pipeline"
+	"github.com/quipudb/quipu/internal/raftstore/replica"
+	"github.com/quipudb/quipu/internal/raftstore/replica/replicatest"
 	"github.com/quipudb/quipu/internal/raftstore/wal"
 	"github.com/quipudb/quipu/internal/store"
 	"github.com/quipudb/quipu/internal/testutil/poll"
@@ -87,7 +90,7 @@ func TestReplayWritesCheckpoints(t *testing.T) {
 	disk := crashWithBacklog(t)
 	for _, checkpointBytes := range []int64{smallCheckpointBytes, 1 << 30} { // the second replay saves nothing
 		cfg := testConfig(disk)
-		cfg.CheckpointBytes, cfg.Background = checkpointBytes, noopRunner{}
+		cfg.CheckpointBytes, cfg.Background = checkpointBytes, replicatest.NoopRunner{}
 		s := open(t, cfg)
 		checkUnsavedChanges(t, s.replica.Current().Ledger)
 		checkBacklog(t, s.replica.Current().Ledger)
@@ -110,7 +113,7 @@ func TestOfflineReplayWritesCheckpoints(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer l.Close()
-	if err := applyLog(l, log, log.LastIndex()); err != nil {
+	if err := pipeline.ApplyLog(l, log, log.LastIndex()); err != nil {
 		t.Fatal(err)
 	}
 	checkUnsavedChanges(t, l)
@@ -132,7 +135,7 @@ func newSteppedFollower(t *testing.T, applyQueueBytes int64) *steppedFollower {
 	writeBacklog(t, leader.pool)
 
 	cfg := learner.cfg
-	cfg.Background = noopRunner{}
+	cfg.Background = replicatest.NoopRunner{}
 	cfg.CheckpointBytes, cfg.ApplyQueueBytes, cfg.LogCacheBytes = smallCheckpointBytes, applyQueueBytes, 1
 	f := &steppedFollower{Store: open(t, cfg)}
 	t.Cleanup(func() { f.Close() })
@@ -155,10 +158,10 @@ func (f *steppedFollower) send(n int, commit uint64) {
 	for entries := range slices.Chunk(f.entries, n) {
 		first := entries[0]
 		f.pipeline.Step(&raftpb.Message{
-			Type: raftpb.MsgApp.Enum(), From: new(uint64(bootstrapID)), To: &f.id, Term: first.Term,
+			Type: raftpb.MsgApp.Enum(), From: new(uint64(replica.BootstrapID)), To: &f.id, Term: first.Term,
 			Index: new(first.GetIndex() - 1), LogTerm: first.Term, Entries: entries, Commit: &commit,
 		})
-		f.pipeline.drain()
+		f.pipeline.Drain()
 	}
 }
 
@@ -170,7 +173,7 @@ func TestCatchUpIsBounded(t *testing.T) {
 	t.Parallel()
 	const queueBytes = 32 << 10
 	f := newSteppedFollower(t, queueBytes)
-	for i := 0; i < backlogEntries && f.reads.lastApplied() < f.leaderIndex(); i++ {
+	for i := 0; i < backlogEntries && f.reads.LastApplied() < f.leaderIndex(); i++ {
 		f.send(1, f.leaderIndex())
 		checkUnsavedChanges(t, f.replica.Current().Ledger)
 		if got := f.pipeline.Stats().EntryBytes; got > 2*queueBytes {
@@ -200,10 +203,10 @@ func TestCheckpointWithinApplyRequest(t *testing.T) {
 	for range backlogEntries {
 		checkUnsavedChanges(t, f.replica.Current().Ledger)
 		f.task("checkpointer").step()
-		if first, applied := f.replica.firstIndex(), f.pipeline.raftStatus().Applied; first > applied+1 {
+		if first, applied := f.replica.FirstIndex(), f.pipeline.RaftStatus().Applied; first > applied+1 {
 			t.Fatalf("the log starts at entry %d, but raft has applied only entry %d", first, applied)
 		}
-		f.pipeline.drain()
+		f.pipeline.Drain()
 	}
 	checkBacklog(t, f.replica.Current().Ledger)
 }
@@ -229,7 +232,7 @@ func TestClusterResumesAfterCheckpointStall(t *testing.T) {
 				poll.Until(t, "a full apply queue", func() bool { return slow.pipeline.Stats().ApplyQueueFull })
 			}()
 			writer.Wait()
-			poll.Until(t, "the node to catch up", func() bool { return slow.reads.wait(t.Context()) == nil })
+			poll.Until(t, "the node to catch up", func() bool { return slow.reads.Wait(t.Context()) == nil })
 			checkBacklog(t, slow.replica.Current().Ledger)
 		})
 	}

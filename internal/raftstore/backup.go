@@ -14,6 +14,8 @@ import (
 	"github.com/quipudb/quipu/internal/ledger/pebblekv"
 	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/raftstore/datadir"
+	"github.com/quipudb/quipu/internal/raftstore/pipeline"
+	"github.com/quipudb/quipu/internal/raftstore/replica"
 	"github.com/quipudb/quipu/internal/raftstore/wal"
 )
 
@@ -21,21 +23,21 @@ import (
 // deleted or expired data. It fails if the state is corrupt. The node keeps serving in the meantime.
 // id is the backup's backupfile.Info.ID.
 func (s *Store) Backup(ctx context.Context, w io.Writer, id string) error {
-	if err := s.reads.wait(ctx); err != nil {
+	if err := s.reads.Wait(ctx); err != nil {
 		return err
 	}
-	applied := s.replica.appliedIndex()
+	applied := s.replica.AppliedIndex()
 	// If an earlier checkpoint failed, the first call only completes it, at its original index.
 	for checkpointed := uint64(0); checkpointed < applied; {
-		if err := s.checkpoints.checkpoint(); err != nil {
+		if err := s.checkpoints.Checkpoint(); err != nil {
 			return err
 		}
-		checkpointed = s.replica.checkpointIndex()
+		checkpointed = s.replica.CheckpointIndex()
 	}
 	path, info, err := s.backupSnapshot()
 	defer s.cfg.FS.RemoveAll(path)
 	if err == nil {
-		err = verifySnapshot(s.cfg.FS, path, info.Entry)
+		err = replica.VerifySnapshot(s.cfg.FS, path, info.Entry)
 	}
 	if err == nil {
 		info.ID = id
@@ -59,11 +61,11 @@ func writeBackup(ctx context.Context, to io.Writer, fs vfs.FS, path string, info
 
 // backupSnapshot copies the last checkpoint to a new directory, which the caller must remove.
 func (s *Store) backupSnapshot() (path string, info backupfile.Info, err error) {
-	path = s.cfg.FS.PathJoin(s.cfg.Dir, outgoingPrefix+"backup-"+datadir.NewID().String())
+	path = s.cfg.FS.PathJoin(s.cfg.Dir, replica.OutgoingPrefix+"backup-"+datadir.NewID().String())
 	ref := s.replica.AcquireCheckpoint()
 	defer ref.Release()
 	info = backupfile.Info{
-		Cluster: s.replica.node().Cluster.String(), Node: s.cfg.NodeName,
+		Cluster: s.replica.Node().Cluster.String(), Node: s.cfg.NodeName,
 		LogTime: time.UnixMilli(ref.Ledger.LogTime()).UTC(),
 	}
 	info.Entry, _, err = ref.Ledger.Snapshot(path)
@@ -133,7 +135,7 @@ func bootstrapDir(
 			err = errors.Join(err, dir.Discard())
 		}
 	}()
-	if err := dir.Init(cluster, bootstrapID); err != nil {
+	if err := dir.Init(cluster, replica.BootstrapID); err != nil {
 		return err
 	}
 	incoming, err := dir.NewState()
@@ -152,7 +154,7 @@ func bootstrapDir(
 		return err
 	}
 	if _, err := ledger.Verify(incoming, fs); err != nil {
-		return wrapCorruption(err)
+		return replica.WrapCorruption(err)
 	}
 	if err := dir.SwitchState(incoming, index, term); err != nil {
 		return err
@@ -210,7 +212,7 @@ func Recover(srcDir, dstDir, name string) (info RecoverInfo, err error) {
 	fs := wal.DiskFS()
 	report, err := Verify(fs, srcDir)
 	if err != nil {
-		return info, wrapCorruption(err)
+		return info, replica.WrapCorruption(err)
 	}
 	info.Node = report.Node
 	old, err := datadir.Open(srcDir, datadir.Options{NodeName: info.Node.Name})
@@ -236,7 +238,7 @@ func Recover(srcDir, dstDir, name string) (info RecoverInfo, err error) {
 		return info.Node.Cluster, err
 	}
 	replay := func(l *ledger.DiskLedger) error {
-		err := applyLog(l, log, report.LastEntry.Index)
+		err := pipeline.ApplyLog(l, log, report.LastEntry.Index)
 		info.Entry, _ = l.Applied()
 		info.LogTime = time.UnixMilli(l.LogTime()).UTC()
 		if err == nil && info.Entry == 0 {

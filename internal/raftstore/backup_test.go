@@ -15,6 +15,7 @@ import (
 	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/ledger/backupfile"
 	"github.com/quipudb/quipu/internal/raftstore/datadir"
+	"github.com/quipudb/quipu/internal/raftstore/replica"
 	"github.com/quipudb/quipu/internal/raftstore/wal"
 	"github.com/quipudb/quipu/internal/store"
 	"github.com/quipudb/quipu/internal/testutil/poll"
@@ -55,7 +56,7 @@ func TestBackup(t *testing.T) {
 	do(t, p, add("c", 1, store.RequestID{}))
 	p.Close()
 	s.Close()
-	if remaining, _ := filepath.Glob(dir + "/a/" + outgoingPrefix + "*"); len(remaining) > 0 {
+	if remaining, _ := filepath.Glob(dir + "/a/" + replica.OutgoingPrefix + "*"); len(remaining) > 0 {
 		t.Errorf("temporary directories were not removed: %v", remaining)
 	}
 
@@ -239,7 +240,7 @@ func TestRecoverAfterSnapshot(t *testing.T) {
 func TestRecoverEmptyMember(t *testing.T) {
 	dir := t.TempDir()
 	cfg := diskConfig(dir+"/a", "a")
-	cfg.Identity = Identity{Cluster: datadir.NewID(), ID: bootstrapID + 1}
+	cfg.Identity = Identity{Cluster: datadir.NewID(), ID: replica.BootstrapID + 1}
 	if err := open(t, cfg).Close(); err != nil {
 		t.Fatal(err)
 	}

@@ -12,6 +12,8 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/quipudb/quipu/clients/go/quipu"
+	"github.com/quipudb/quipu/internal/raftstore/logclock"
+	"github.com/quipudb/quipu/internal/raftstore/replica/replicatest"
 	"github.com/quipudb/quipu/internal/store"
 	"github.com/quipudb/quipu/internal/testutil/poll"
 )
@@ -54,7 +56,7 @@ func TestClockSteps(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			var machine fakeTime
 			cfg := testConfig(vfs.NewMem())
-			cfg.Background, cfg.Deterministic = noopRunner{}, true
+			cfg.Background, cfg.Deterministic = replicatest.NoopRunner{}, true
 			cfg.TrustWallClock = test.trust
 			machine.install(&cfg)
 			s := open(t, cfg)
@@ -81,7 +83,7 @@ func TestPreemptedTimekeeper(t *testing.T) {
 	const pause = 40 * time.Millisecond
 	var machine fakeTime
 	cfg := testConfig(vfs.NewMem())
-	cfg.Background, cfg.Deterministic = noopRunner{}, true
+	cfg.Background, cfg.Deterministic = replicatest.NoopRunner{}, true
 	machine.install(&cfg)
 	now, offset := cfg.Now, cfg.ClockOffset
 	var untilPause atomic.Int64 // in calls
@@ -103,12 +105,12 @@ func TestPreemptedTimekeeper(t *testing.T) {
 	for call, paused := int64(1), true; paused; call++ {
 		// After a downtime, one step both synchronizes the clock and starts a correction.
 		machine.offset.Add(int64(time.Hour))
-		SetSyncedForTest(s.clock, false)
+		logclock.SetSyncedForTest(s.clock, false)
 		untilPause.Store(call)
 		s.timekeeper.step()
 		paused = untilPause.Swap(-1) <= 0
 		machine.awake.Add(int64(timekeeperPeriod))
-		if lag := now().Add(offset()).UnixMilli() - s.clock.timestamp(); lag != 0 {
+		if lag := now().Add(offset()).UnixMilli() - s.clock.Timestamp(); lag != 0 {
 			t.Errorf("pause in call %d: log time is %d ms behind the wall clock", call, lag)
 		}
 	}
@@ -118,7 +120,7 @@ func TestPreemptedTimekeeper(t *testing.T) {
 // running peer's report arrives in the middle of a step.
 func TestPeerReportDuringTimekeeperStep(t *testing.T) {
 	cfg := testConfig(vfs.NewMem())
-	cfg.Background, cfg.Deterministic = noopRunner{}, true
+	cfg.Background, cfg.Deterministic = replicatest.NoopRunner{}, true
 	var offset time.Duration
 	var interrupt func()
 	cfg.ClockOffset = func() time.Duration {
@@ -131,8 +133,8 @@ func TestPeerReportDuringTimekeeperStep(t *testing.T) {
 	s := open(t, cfg)
 	defer s.Close()
 	offset = 48 * time.Hour
-	SetSyncedForTest(s.clock, false)
-	interrupt = func() { SetSyncedForTest(s.clock, true) } // runs when the step first reads the clock
+	logclock.SetSyncedForTest(s.clock, false)
+	interrupt = func() { logclock.SetSyncedForTest(s.clock, true) } // runs when the step first reads the clock
 	s.timekeeper.step()
 	if ahead := time.Until(s.Clock().LogTime); ahead > time.Hour {
 		t.Errorf("log time is ahead by %v", ahead)
@@ -194,7 +196,7 @@ func TestClusterClockRepair(t *testing.T) {
 		if i < 0 {
 			return false
 		}
-		clocks := nodes[i].timekeeper.state().voters
+		clocks := nodes[i].timekeeper.state().Voters
 		return slices.Max(clocks)-slices.Min(clocks) > time.Hour
 	})
 	if err := reset(); !errors.Is(err, ErrRejected) {

@@ -18,7 +18,9 @@ import (
 
 	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/pool"
+	"github.com/quipudb/quipu/internal/raftstore/cluster"
 	"github.com/quipudb/quipu/internal/raftstore/datadir"
+	"github.com/quipudb/quipu/internal/raftstore/replica"
 	"github.com/quipudb/quipu/internal/raftstore/wal"
 	"github.com/quipudb/quipu/internal/store"
 	"github.com/quipudb/quipu/internal/testutil/poll"
@@ -107,7 +109,7 @@ func (p *endpoint) Send(to uint64, kind uint8, payload []byte) {
 	p.net.mu.Lock()
 	defer p.net.mu.Unlock()
 	dst, sender := p.net.nodes[p.peers[to]], p.handler
-	if dst == nil || p.partitioned || dst.partitioned || kind == kindStatus && p.net.dropStatus.Load() {
+	if dst == nil || p.partitioned || dst.partitioned || kind == cluster.KindStatus && p.net.dropStatus.Load() {
 		return
 	}
 	deliver := func() {
@@ -294,7 +296,7 @@ func TestNoSecondCluster(t *testing.T) {
 		t.Fatalf("Join: got member %d of cluster %s, want an error", identity.ID, identity.Cluster)
 	}
 	first.endpoint.serve(&StartupHandler{Name: "n2", Bootstrap: true})
-	if identity, err := Join(ctx, cfg, []string{"n2"}, true /* bootstrap */); err != nil || identity.ID != bootstrapID {
+	if identity, err := Join(ctx, cfg, []string{"n2"}, true /* bootstrap */); err != nil || identity.ID != replica.BootstrapID {
 		t.Fatalf("Join with no existing cluster: got %+v, %v; want the bootstrap ID", identity, err)
 	}
 }
@@ -351,7 +353,7 @@ func TestJoinAcrossRestart(t *testing.T) {
 	}
 	first.stop()
 	first.restart(t)
-	if first.replica.firstIndex() != 1 {
+	if first.replica.FirstIndex() != 1 {
 		t.Fatal("test setup: the log does not contain entry 1")
 	}
 	second := net.start(t, cfg, "n1")
@@ -394,12 +396,12 @@ func (m *member) crash(t *testing.T) {
 	t.Helper()
 	m.endpoint.serve(&StartupHandler{Name: m.cfg.NodeName})
 	m.endpoint.setPartitioned(true)
-	m.lifecycle.beginClose()
+	m.lifecycle.BeginClose()
 	m.Store.cfg.Background.Close()
-	m.pipeline.close()
+	m.pipeline.Close()
 	m.pool.Close()
 	disk := m.cfg.FS.(interface{ Crash() vfs.FS }).Crash()
-	m.replica.close()
+	m.replica.Close()
 	m.cfg.FS = crashFS{disk.(*crashDisk)}
 }
 
@@ -416,7 +418,7 @@ func (m *member) restart(t *testing.T) {
 // leaderIndex returns the index of a running member that considers itself the leader, or -1.
 func leaderIndex(nodes []*member) int {
 	for i, m := range nodes {
-		if m.cluster.Leader.IsSelf() && !m.lifecycle.stopped() {
+		if m.cluster.Leader.IsSelf() && !m.lifecycle.Stopped() {
 			return i
 		}
 	}
@@ -440,7 +442,7 @@ func TestClusterUnderFaults(t *testing.T) {
 		nodes = append(nodes, net.start(t, cfg, joinAddrs...))
 	}
 	poll.Until(t, "three voters", func() bool {
-		st := nodes[0].pipeline.raftStatus()
+		st := nodes[0].pipeline.RaftStatus()
 		return len(st.Config.Voters[0]) == 3 && len(st.Config.Voters[1]) == 0
 	})
 	rounds := 12
@@ -547,7 +549,7 @@ func TestHandshake(t *testing.T) {
 		}
 	}()
 	poll.Until(t, "n2 to report its applied index", func() bool {
-		report, _ := nodes[0].cluster.Peers.report(2)
+		report, _ := nodes[0].cluster.Peers.Report(2)
 		return report.Applied > 1
 	})
 	type fields = map[string]any

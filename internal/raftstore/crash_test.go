@@ -162,7 +162,7 @@ func runWorkload(cfg Config, tally *tally) error {
 			p.Do(context.Background(), ops, nil, results)
 			tally.record(tally.acked, ops, results)
 			if step%8 == 5 {
-				if err := s.checkpoints.checkpoint(); err != nil && !errors.Is(err, syscall.ENOSPC) {
+				if err := s.checkpoints.Checkpoint(); err != nil && !errors.Is(err, syscall.ENOSPC) {
 					return err
 				}
 			}

@@ -17,6 +17,7 @@ import (
 
 	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/pool"
+	"github.com/quipudb/quipu/internal/raftstore/replica/replicatest"
 	"github.com/quipudb/quipu/internal/raftstore/wal"
 	"github.com/quipudb/quipu/internal/store"
 	"github.com/quipudb/quipu/internal/testutil/poll"
@@ -96,7 +97,7 @@ func (d *deletion) run(t *testing.T, p *pool.Pool, saveOn ...*Store) store.Op {
 	t.Helper()
 	mustDo(t, p, d.create...)
 	for _, s := range saveOn {
-		if err := errors.Join(s.reads.wait(t.Context()), s.checkpoints.checkpoint()); err != nil {
+		if err := errors.Join(s.reads.Wait(t.Context()), s.checkpoints.Checkpoint()); err != nil {
 			t.Fatal(err)
 		}
 		poll.Until(t, "the state to hold the data", func() bool {
@@ -151,7 +152,7 @@ func TestBackupOmitsDeletedData(t *testing.T) {
 				var elapsed atomic.Int64 // every log write advances the clock, so that the 1 ms TTLs expire
 				cfg, start := testConfig(vfs.NewMem()), time.Now()
 				reclaimOften(&cfg)
-				cfg.Background, cfg.BackgroundBatchOps = noopRunner{}, 1<<20
+				cfg.Background, cfg.BackgroundBatchOps = replicatest.NoopRunner{}, 1<<20
 				cfg.Now = func() time.Time { return start.Add(time.Duration(elapsed.Load())) }
 				cfg.ObserveWrite = func(int, time.Duration) { elapsed.Add(int64(10 * time.Millisecond)) }
 				cfg.Deterministic = true
@@ -277,29 +278,29 @@ func TestLogKeptForPeerIsReclaimed(t *testing.T) {
 		defer m.stop()
 	}
 	leader, lagging := nodes[0], nodes[2]
-	poll.Until(t, "a status report", func() bool { _, ok := leader.cluster.Peers.report(lagging.id); return ok })
+	poll.Until(t, "a status report", func() bool { _, ok := leader.cluster.Peers.Report(lagging.id); return ok })
 	// The snapshots from joining would keep the log for a minute, so end their transfers.
 	for _, m := range nodes {
-		leader.server.handleRequest(m.id, []byte(`{"rejected":true}`))
+		leader.server.HandleRequest(m.id, []byte(`{"rejected":true}`))
 	}
 	lagging.endpoint.setPartitioned(true)
 	mustDo(t, leader.pool, secretOps(store.OpAdd, nil)...)
-	if err := leader.checkpoints.checkpoint(); err != nil {
+	if err := leader.checkpoints.Checkpoint(); err != nil {
 		t.Fatal(err)
 	}
-	index := leader.replica.checkpointIndex()
-	if first := leader.replica.firstIndex(); first > index {
+	index := leader.replica.CheckpointIndex()
+	if first := leader.replica.FirstIndex(); first > index {
 		t.Fatalf("test setup: the log starts at entry %d, after the checkpoint at %d", first, index)
 	}
 	lagging.endpoint.setPartitioned(false)
-	poll.Until(t, "the log to be truncated", func() bool { return leader.replica.firstIndex() > index })
+	poll.Until(t, "the log to be truncated", func() bool { return leader.replica.FirstIndex() > index })
 }
 
 // TestReclaimSchedule checks that a round on an idle node writes no checkpoint unless data was deleted.
 func TestReclaimSchedule(t *testing.T) {
 	var elapsed atomic.Int64
 	cfg, start := testConfig(vfs.NewMem()), time.Now()
-	cfg.Background, cfg.Deterministic = noopRunner{}, true
+	cfg.Background, cfg.Deterministic = replicatest.NoopRunner{}, true
 	cfg.Now = func() time.Time { return start.Add(time.Duration(elapsed.Load())) }
 	s := open(t, cfg)
 	defer s.Close()

@@ -26,7 +26,7 @@
 //     back after a wrong clock has moved it ahead.
 //   - A tick is Raft's unit of time, and lasts Config.TickInterval.
 //   - A node is partitioned once it has known no leader for half of Config.Deadline.
-//   - To drive the pipeline (see below) is to run its stages on the calling goroutine.
+//   - To drive the pipeline is to run its stages on the calling goroutine.
 //
 // # Invariants
 //
@@ -44,104 +44,37 @@
 //  7. A node that may have lost an acknowledged entry never votes again under the same Raft ID.
 //  8. Delivering peer messages and ticks never waits for the disk, except while a snapshot is installed.
 //
-// # Write path
+// # Layers
 //
-// Store.Submit first consults admission, which rejects the batch as not applied if the node cannot
-// serve it. An admitted batch passes through the five stages of the pipeline:
+// Each subpackage imports only those above it in this list. To follow a write, start with pipeline.
 //
-//	Submit -> proposer -> stepper -> logWriter -> stepper -> applier -> completer -> callback
-//	                      (propose)               (commit)
+//	wal, datadir  the log's files, and the data directory
+//	logclock      timestamps for new entries
+//	replica       the open log and ledger; the configuration; whether the store has failed
+//	cluster       the leader, the members, and the protocol between them
+//	snapshot      checkpoints, log truncation and snapshot transfers
+//	health        detects that this node is slow or lags
+//	pipeline      the raft node, the write path and linearizable reads
 //
-// The stages are:
+// This package connects the layers in Store.wire, and holds the components that use several of them:
 //
-//  1. The proposer assigns the sequence number, encodes the batch and keeps it in the outbox for
-//     resending. A leader passes the entry to its own stepper; a follower forwards it to the leader.
-//  2. The stepper feeds proposals, messages and ticks to raft and distributes raft's output. Entries
-//     go out to the followers before the local write starts.
-//  3. The logWriter appends all queued entries with one durable write, then acknowledges them.
-//  4. The applier applies committed entries to the ledger. Every node applies every entry, so the
-//     submitting node computes the results itself. Results are never sent between nodes.
-//  5. The completer calls the batch's callback.
+//	admission        decides whether the node accepts writes
+//	localReader      reads the local ledger
+//	receiver         dispatches the peers' messages
+//	ticker           triggers raft ticks, retries and timeouts
+//	statusExchange   exchanges clocks, progress and checksums
+//	admin            executes join, remove and leadership transfer commands
+//	reconciler       evicts dead voters and promotes learners
+//	sweeper          removes expired names
+//	timekeeper       compares log time with the wall clocks, and resets it
+//	scrubber         verifies all stored data
+//	repairRequester  asks the leader's repairGranter to let this node replace corrupt data
 //
-// Stages have no goroutines. Each has a combiningQueue, which is processed by the goroutine that adds
-// work to it. On a single node, a batch therefore commits entirely on its caller's goroutine.
-// Background driver tasks take over for large batches, for a slow disk, and when a caller has spent
-// too long on other callers' work, so that callers can return to reading their connections. If the node
-// has peers, they also run the stages that use the disk.
-//
-// Backpressure bounds the memory of a node that falls behind. The applier waits while a checkpoint is overdue.
-// Once Config.ApplyQueueBytes of committed entries are waiting, the stepper drops the entries that peers send.
-//
-// # Calls
-//
-// The leader runs each procedure call (store.Call) and logs only its effects. A batch with calls takes a detour
-// between the stepper and raft:
-//
-//  1. The stepper puts the batch, and every later proposal, in its holdQueue. A follower marks such a batch with
-//     its message kind, so other batches are never decoded for this purpose.
-//  2. Once the ledger has applied the whole log, all held batches form a round. The evaluator assigns their
-//     timestamp and log positions, and passes them to ledger.Evaluate.
-//  3. The stepper proposes the round's entries together, and then the proposals that have arrived since. If those
-//     include calls, the next hold begins.
-//
-// The outbox keeps the unevaluated batch, so any leader can evaluate it, and a deposed leader just drops its
-// round. The submitting node takes the results from the logged entry. Safety does not depend on the hold: the
-// ledger skips an evaluated entry at any other position, and its node then resends it.
-//
-// While calls keep arriving, the log has one round in flight at a time.
-//
-// # Other components
-//
-// Store is a facade. Each component lists its dependencies in its first group of fields, followed by
-// the state that it owns. Store.wire connects them.
-//
-//	Local state
-//	  replica          data directory, log, ledger and raft node
-//	  lifecycle        whether the store has failed or is closing
-//	  incarnation      registers this run of the node in the log
-//	  clock            timestamps for new entries
-//	Reads
-//	  readIndex        delays linearizable reads until this node is up to date
-//	  localReader      reads the local ledger; freshnessTracker bounds its staleness
-//	Cluster
-//	  leaderState      the current leader
-//	  failover         starts an election early if the leader's connection closes or it is degraded
-//	  membership       the voters and the peers' addresses; discovery finds peers that moved
-//	  peerTable        when each peer was last seen, and what it reported
-//	  handshake        validates connecting peers
-//	  router, receiver outgoing and incoming messages
-//	  statusExchange   exchanges clocks, progress and checksums
-//	  reconciler       evicts dead voters and promotes learners
-//	  admin            join, remove and leadership transfer commands
-//	Health
-//	  diskMonitor      times disk operations
-//	  prober           times round trips, and exchanges the members' conditions
-//	  healthMonitor    steps aside while this node is slow or lags, and fails the store if the disk hangs
-//	  scrubber         verifies all stored data
-//	  repairRequester  asks the leader's repairGranter to let this node replace corrupt data
-//	Maintenance
-//	  ticker           raft ticks, retries and timeouts, paced by tickSchedule
-//	  checkpointer     checkpoints, log truncation and free space checks
-//	  sweeper          removes expired names
-//	  timekeeper       compares log time with the wall clocks, and resets it
-//	  reclaimer        frees the disk space of deleted data
-//	  catchUpReader    reads old entries for lagging followers
-//	  snapshotFetcher  downloads a snapshot from another member's snapshotServer
+// Each component lists its dependencies in its first group of fields, followed by the state that it
+// owns. It uses the log and the ledger through a replica.Ref, which it acquires before its own locks.
 //
 // All recurring work runs as tasks of package background, so that a simulation can run it
 // deterministically. A task's step method does one round of work and returns the delay until the next.
 // Waking a task cuts that delay short. These steps are unrelated to the stepper, which is named after
 // raft's Step method.
-//
-// # Locking
-//
-// The outer locks are acquired in this order:
-//
-//	checkpointer.mu -> replica.mu -> raftCore.mu, logWriter.mu or membership.refreshMu
-//
-// applier.paused is acquired directly after replica.mu.
-//
-// The remaining locks protect short in-memory sections of one component. Among them,
-// freshnessTracker.mu is acquired before readIndex.mu. Stages 1 to 4 and the evaluator hold replica.mu for
-// reading. Completion callbacks for batches and reads run with no lock held.
 package raftstore

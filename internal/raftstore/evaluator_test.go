@@ -176,7 +176,7 @@ func TestHoldDuringEvaluation(t *testing.T) {
 	plain := submit(leader.pool, add("other", 1, store.RequestID{}))
 	for _, m := range c.nodes {
 		settings := ledger.Entry{Type: ledger.EntrySettings, Settings: ledger.Settings{RetentionMs: 1e6}}
-		m.cluster.Router.proposeIdempotent(ledger.AppendEntry(nil, &settings))
+		m.cluster.Router.ProposeIdempotent(ledger.AppendEntry(nil, &settings))
 	}
 	c.expectTotal(0, c.nodes...) // also flushes the nodes' proposals, because messages arrive in order
 	resume()
@@ -244,7 +244,7 @@ func truncatePast(t *testing.T, nodes []*member, lagging *member) {
 		for i := range 20 {
 			<-submit(nodes[0].pool, add(fmt.Sprint(strings.Repeat("x", 200), i), 1, store.RequestID{}))
 		}
-		return !slices.ContainsFunc(nodes, func(m *member) bool { return m.replica.firstIndex() <= next+1 })
+		return !slices.ContainsFunc(nodes, func(m *member) bool { return m.replica.FirstIndex() <= next+1 })
 	})
 }
 

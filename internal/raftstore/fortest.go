@@ -5,10 +5,10 @@ package raftstore
 // KillForTest simulates a crash. It releases the store's files and memory without completing batches or
 // writing a checkpoint.
 func KillForTest(s *Store) error {
-	s.lifecycle.kill()
-	s.pipeline.cancelCalls()
+	s.lifecycle.Kill()
+	s.pipeline.CancelCalls()
 	s.cfg.Background.Close()
-	return s.replica.close()
+	return s.replica.Close()
 }
 
 // IsSoleVoterForTest reports whether s is its cluster's only voter. Unlike Store.Members, it takes no

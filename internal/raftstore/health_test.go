@@ -4,6 +4,9 @@ import (
 	"errors"
 	"testing"
 
+	"github.com/quipudb/quipu/internal/raftstore/cluster"
+	"github.com/quipudb/quipu/internal/raftstore/health"
+	"github.com/quipudb/quipu/internal/raftstore/pipeline"
 	"github.com/quipudb/quipu/internal/raftstore/wal"
 	"github.com/quipudb/quipu/internal/store"
 	"github.com/quipudb/quipu/internal/testutil/poll"
@@ -19,18 +22,18 @@ func TestLagInApplyingLog(t *testing.T) {
 		defer m.stop()
 	}
 
-	resume := PauseAppliesForTest(behind.pipeline)
+	resume := pipeline.PauseAppliesForTest(behind.pipeline)
 	defer resume()
 	do(t, ahead.pool, add("c", 1, store.RequestID{}))
 	poll.Until(t, "only the lagging node to step aside", func() bool {
 		m := ahead.Members()[0]
-		return m.Condition == Degraded && m.Role == "voter" && behind.Ready() != nil && ahead.Ready() == nil && other.Ready() == nil
+		return m.Condition == health.Degraded && m.Role == "voter" && behind.Ready() != nil && ahead.Ready() == nil && other.Ready() == nil
 	})
 	poll.Until(t, "a transfer to the lagging node to be rejected", func() bool {
 		return errors.Is(ahead.TransferLeadership(t.Context(), "n1"), ErrRejected)
 	})
 	poll.Until(t, "the repair of another node to be held back", func() bool {
-		r := other.admin.execute(t.Context(), command{Action: actionRepair, Name: "n3", Member: other.id})
+		r := other.admin.execute(t.Context(), cluster.Command{Action: cluster.ActionRepair, Name: "n3", Member: other.id})
 		return r.Reason == "the other voters do not form a healthy majority"
 	})
 

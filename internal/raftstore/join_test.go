@@ -93,11 +93,11 @@ func TestExpectedClusterJoins(t *testing.T) {
 	defer expected.stop()
 
 	cfg := config("new")
-	cfg.ExpectedCluster = expected.replica.node().Cluster
+	cfg.ExpectedCluster = expected.replica.Node().Cluster
 	net.start(t, cfg, "other", "expected").stop()
 	restarted := net.start(t, cfg, "other", "expected")
 	defer restarted.stop()
-	if got := restarted.replica.node().Cluster; got != cfg.ExpectedCluster {
+	if got := restarted.replica.Node().Cluster; got != cfg.ExpectedCluster {
 		t.Errorf("got cluster %s, want %s", got, cfg.ExpectedCluster)
 	}
 	if members := other.Members(); len(members) != 1 {

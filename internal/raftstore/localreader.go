@@ -7,26 +7,30 @@ import (
 	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/ledger"
 	"github.com/quipudb/quipu/internal/ledger/pebblekv"
+	"github.com/quipudb/quipu/internal/raftstore/cluster"
+	"github.com/quipudb/quipu/internal/raftstore/logclock"
+	"github.com/quipudb/quipu/internal/raftstore/pipeline"
+	"github.com/quipudb/quipu/internal/raftstore/replica"
 	"github.com/quipudb/quipu/internal/store"
 )
 
 // localReader reads this node's ledger without contacting other nodes, so its results may be stale.
 type localReader struct {
-	env
-	replica    *replica
-	clock      *clock
-	membership *membership
-	freshness  *freshnessTracker
+	replica.Env
+	replica    *replica.Replica
+	clock      *logclock.Clock
+	membership *cluster.Membership
+	freshness  *pipeline.FreshnessTracker
 	timekeeper *timekeeper
 }
 
 // staleness returns an upper bound on how far the local ledger is behind the cluster.
 func (r *localReader) staleness() time.Duration {
-	if r.membership.SoleMember() || r.cfg.Transport == nil {
+	if r.membership.SoleMember() || r.Config.Transport == nil {
 		return 0
 	}
-	now := r.cfg.Now()
-	at := r.freshness.currentAsOf()
+	now := r.Config.Now()
+	at := r.freshness.CurrentAsOf()
 	age := now.Sub(at)
 	if at.IsZero() {
 		// No leader has been seen since startup. The ledger has every write that was acknowledged
@@ -34,13 +38,13 @@ func (r *localReader) staleness() time.Duration {
 		// behind log time.
 		ref := r.replica.Acquire()
 		l := ref.Ledger
-		elapsed := time.Duration(r.clock.timestamp()-l.LastTimestamp()) * time.Millisecond
+		elapsed := time.Duration(r.clock.Timestamp()-l.LastTimestamp()) * time.Millisecond
 		age = max(now.Sub(time.UnixMilli(l.LogTime())), elapsed)
 		ref.Release()
 	}
 	// A partitioned leader takes up to two election timeouts to step down. A failover can replace it at
 	// the very start of that time.
-	return max(age, 0) + 2*r.cfg.TickInterval*time.Duration(r.cfg.ElectionTicks)
+	return max(age, 0) + 2*r.Config.TickInterval*time.Duration(r.Config.ElectionTicks)
 }
 
 var errNoStateYet = &quipu.Error{Code: quipu.CodeNotReady, Message: "this node has just joined its cluster and has no data yet"}
@@ -74,20 +78,20 @@ func (r *localReader) TryRead(ops []store.Op, results []store.Result) bool {
 	ref := r.replica.Acquire()
 	defer ref.Release()
 	applied, _ := ref.Ledger.Applied()
-	return applied > 0 && ref.Ledger.TryRead(r.clock.timestamp(), ops, results)
+	return applied > 0 && ref.Ledger.TryRead(r.clock.Timestamp(), ops, results)
 }
 
 // Read implements store.Reader.
 func (r *localReader) Read(ctx context.Context, ops []store.Op, results []store.Result) error {
 	_, err := readLocal(r, func(l *ledger.DiskLedger) (struct{}, error) {
-		return struct{}{}, l.Read(ctx, r.clock.timestamp(), ops, results)
+		return struct{}{}, l.Read(ctx, r.clock.Timestamp(), ops, results)
 	})
 	return err
 }
 
 // List implements store.Reader.
 func (r *localReader) List(ctx context.Context, req store.ListRequest) (store.ListPage, error) {
-	return readLocal(r, func(l *ledger.DiskLedger) (store.ListPage, error) { return l.List(ctx, r.clock.timestamp(), req) })
+	return readLocal(r, func(l *ledger.DiskLedger) (store.ListPage, error) { return l.List(ctx, r.clock.Timestamp(), req) })
 }
 
 // Size implements store.Reader.

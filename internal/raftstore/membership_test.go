@@ -12,7 +12,10 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/quipudb/quipu/clients/go/quipu"
+	"github.com/quipudb/quipu/internal/raftstore/cluster"
 	"github.com/quipudb/quipu/internal/raftstore/datadir"
+	"github.com/quipudb/quipu/internal/raftstore/pipeline"
+	"github.com/quipudb/quipu/internal/raftstore/replica"
 	"github.com/quipudb/quipu/internal/store"
 	"github.com/quipudb/quipu/internal/testutil/poll"
 )
@@ -113,7 +116,7 @@ func TestRollback(t *testing.T) {
 	failed := make(chan error, 1)
 	cfg.Fatal = func(err error) { failed <- err }
 	m := net.start(t, cfg, "n1")
-	poll.Until(t, "three voters", func() bool { return len(nodes[0].pipeline.raftStatus().Config.Voters[0]) == 3 && m.Ready() == nil })
+	poll.Until(t, "three voters", func() bool { return len(nodes[0].pipeline.RaftStatus().Config.Voters[0]) == 3 && m.Ready() == nil })
 	do(t, m.pool, add("c", 1, store.RequestID{}))
 	old := m.cfg.FS.(crashFS).Crash()
 	for range 5 {
@@ -146,27 +149,27 @@ func TestLateSurvivor(t *testing.T) {
 	for _, m := range restored {
 		m.restart(t)
 	}
-	lost := survivor.reads.lastApplied()
+	lost := survivor.reads.LastApplied()
 	poll.Until(t, "the logs to be truncated", func() bool {
 		if nodes[0].Ready() == nil {
 			do(t, nodes[0].pool, add("other", 1, store.RequestID{}))
 		}
-		return min(nodes[0].replica.firstIndex(), nodes[1].replica.firstIndex()) > lost+10
+		return min(nodes[0].replica.FirstIndex(), nodes[1].replica.FirstIndex()) > lost+10
 	})
 	for _, m := range restored {
 		m.stop()
 		m.restart(t)
 		defer m.stop()
-		poll.Until(t, "a new incarnation", m.cluster.Incarnation.confirmed)
+		poll.Until(t, "a new incarnation", m.cluster.Incarnation.Confirmed)
 	}
 
 	survivor.restart(t)
 	defer survivor.stop()
 	poll.Until(t, "the survivor to fail or catch up", func() bool { return survivor.Err() != nil || survivor.Ready() == nil })
-	if err := survivor.Err(); !errors.Is(err, errDiverged) {
+	if err := survivor.Err(); !errors.Is(err, replica.ErrDiverged) {
 		t.Errorf("got error %v, want a divergence", err)
 	}
-	if applied := survivor.reads.lastApplied(); applied > lost+10 {
+	if applied := survivor.reads.LastApplied(); applied > lost+10 {
 		t.Errorf("the survivor has applied entry %d, want it to stay near %d", applied, lost)
 	}
 }
@@ -183,7 +186,7 @@ func TestSoleVoterRolledBack(t *testing.T) {
 		defer last.stop()
 	}
 	poll.Until(t, "three voters", func() bool {
-		config := last.pipeline.raftStatus().Config
+		config := last.pipeline.RaftStatus().Config
 		return len(config.Voters[0]) == 3 && len(config.Voters[1]) == 0 && last.Ready() == nil
 	})
 	first.crash(t)
@@ -206,9 +209,9 @@ func TestLeaderLacksCommittedEntry(t *testing.T) {
 		"repeats the entry":       {leaderTerm: 1, prevIndex: -1},
 		"deposed leader":          {leaderTerm: -1, prevTerm: -1, entryTerm: -1},
 		"deposed later leader":    {nodeTerm: 2, leaderTerm: 1, prevIndex: -1, entryTerm: 1},
-		"replaces the entry":      {leaderTerm: 1, prevIndex: -1, entryTerm: 1, want: errDiverged},
-		"follows a replacement":   {leaderTerm: 1, prevTerm: 1, entryTerm: 1, want: errDiverged},
-		"continues an older term": {leaderTerm: 1, prevIndex: 9, prevTerm: -1, entryTerm: 1, want: errDiverged},
+		"replaces the entry":      {leaderTerm: 1, prevIndex: -1, entryTerm: 1, want: replica.ErrDiverged},
+		"follows a replacement":   {leaderTerm: 1, prevTerm: 1, entryTerm: 1, want: replica.ErrDiverged},
+		"continues an older term": {leaderTerm: 1, prevIndex: 9, prevTerm: -1, entryTerm: 1, want: replica.ErrDiverged},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -219,12 +222,12 @@ func TestLeaderLacksCommittedEntry(t *testing.T) {
 			m := nodes[2]
 			m.restart(t) // alone, so that it applies no further entry
 			defer m.stop()
-			poll.Until(t, "the log to be replayed", func() bool { return m.reads.lastApplied() == m.pipeline.raftStatus().GetCommit() })
-			index, term := m.reads.applied()
+			poll.Until(t, "the log to be replayed", func() bool { return m.reads.LastApplied() == m.pipeline.RaftStatus().GetCommit() })
+			index, term := m.reads.Applied()
 			receive := func(msg *raftpb.Message) {
 				msg.From, msg.To = new(nodes[0].id), new(m.id)
 				data, _ := proto.Marshal(msg)
-				m.Receive(nodes[0].id, kindRaft, data, false)
+				m.Receive(nodes[0].id, cluster.KindRaft, data, false)
 			}
 			nodeTerm := term + uint64(c.nodeTerm)
 			receive(&raftpb.Message{Type: raftpb.MsgHeartbeat.Enum(), Term: &nodeTerm})
@@ -234,7 +237,7 @@ func TestLeaderLacksCommittedEntry(t *testing.T) {
 				Index: new(index + uint64(c.prevIndex)), LogTerm: new(term + uint64(c.prevTerm)),
 				Entries: []*raftpb.Entry{{Index: new(index + uint64(c.prevIndex) + 1), Term: new(term + uint64(c.entryTerm))}},
 			})
-			if err, marked := m.Err(), m.replica.node().Diverged; !errors.Is(err, c.want) || marked != (c.want != nil) {
+			if err, marked := m.Err(), m.replica.Node().Diverged; !errors.Is(err, c.want) || marked != (c.want != nil) {
 				t.Errorf("got error %v and mark %t, want error %v", err, marked, c.want)
 			}
 		})
@@ -311,7 +314,7 @@ func TestFailureAbortsReads(t *testing.T) {
 	results := make(chan error, 2)
 	wait := func() { nodes[2].WhenCurrent(time.Hour, func(err error) { results <- err }) }
 	wait()
-	nodes[2].lifecycle.fail(errors.New("injected failure"))
+	nodes[2].lifecycle.Fail(errors.New("injected failure"))
 	wait()
 	for range 2 {
 		if err := <-results; !errors.Is(err, quipu.ErrNotReady) {
@@ -336,7 +339,7 @@ func TestSnapshotResetsLeader(t *testing.T) {
 	poll.Until(t, "the majority to have a leader", func() bool { return leaderIndex(nodes[:2]) >= 0 })
 	poll.Until(t, "the node to lose its leader", func() bool { return follower.cluster.Leader.ID() == 0 })
 	do(t, source.pool, add("c", 1, store.RequestID{}))
-	if err := source.checkpoints.checkpoint(); err != nil {
+	if err := source.checkpoints.Checkpoint(); err != nil {
 		t.Fatal(err)
 	}
 	index, term, err := source.replica.Current().Ledger.Snapshot("snapshot")
@@ -373,7 +376,7 @@ func TestSoleVoterReadsLearnerWrites(t *testing.T) {
 	}()
 	do(t, voter.pool, add("c", 1, store.RequestID{}))
 	get := []store.Op{{Kind: store.OpGet, Tenant: quipu.DefaultTenant, Name: "c"}}
-	resume := PauseAppliesForTest(voter.pipeline)
+	resume := pipeline.PauseAppliesForTest(voter.pipeline)
 	if r := do(t, learner.pool, add("c", 1, store.RequestID{})); r[0].Value != quipu.Int(2) {
 		t.Errorf("add: got %+v, want value 2", r[0])
 	}
@@ -408,7 +411,7 @@ func TestNoBootstrapAfterLeave(t *testing.T) {
 		t.Fatal(err)
 	}
 	if s, err := Open(testConfig(fs)); err == nil {
-		t.Errorf("Open bootstrapped a new cluster: %+v", s.replica.node())
+		t.Errorf("Open bootstrapped a new cluster: %+v", s.replica.Node())
 		s.Close()
 	}
 }
@@ -420,7 +423,7 @@ func TestRebuildInTwoNodeCluster(t *testing.T) {
 	nodes := startCluster(t, newNetwork(), 2, func(c *Config) { c.Dir, c.FS = t.TempDir(), nil })
 	for i, m := range nodes {
 		poll.Until(t, "the peer to be recorded in the data directory", func() bool {
-			node := m.replica.node()
+			node := m.replica.Node()
 			return len(node.Peers) == 1 && node.NeededForQuorum == (i == 0)
 		})
 	}

@@ -3,6 +3,10 @@ package raftstore
 import (
 	"errors"
 	"fmt"
+
+	"github.com/quipudb/quipu/internal/raftstore/health"
+	"github.com/quipudb/quipu/internal/raftstore/pipeline"
+	"github.com/quipudb/quipu/internal/raftstore/replica"
 )
 
 // Open opens the data directory, replays the log and begins a new incarnation. An empty directory is
@@ -11,23 +15,23 @@ import (
 // A single node accepts writes as soon as Open returns, unless it was down for longer than
 // cfg.MaxDowntime. A cluster member does so once Ready returns nil.
 func Open(cfg Config) (*Store, error) {
-	if err := cfg.applyDefaults(); err != nil {
+	if err := cfg.ApplyDefaults(); err != nil {
 		return nil, fmt.Errorf("raft store: %w", err)
 	}
-	s := &Store{cfg: &cfg, disk: newDiskMonitor(cfg.FS, cfg.Now), pipeline: new(pipeline)}
+	s := &Store{cfg: &cfg, disk: health.NewDiskMonitor(cfg.FS, cfg.Now), pipeline: new(pipeline.Pipeline)}
 	cfg.FS = s.disk
-	s.lifecycle = newLifecycle(&cfg, s.explainFailure, s.pipeline.halt)
-	s.replica = newReplica(&cfg, s.lifecycle, s.handleCorruptRead)
+	s.lifecycle = replica.NewLifecycle(&cfg, s.explainFailure, s.pipeline.Halt)
+	s.replica = replica.New(&cfg, s.lifecycle, s.handleCorruptRead)
 	opened := make(chan error, 1)
 	open := func() {
 		err := s.open()
 		if err != nil {
 			s.cfg.Background.Close()
 			err = s.explainFailure(err)
-			if cause := s.lifecycle.err(); cause != nil {
+			if cause := s.lifecycle.Err(); cause != nil {
 				err = cause
 			}
-			err = errors.Join(err, s.replica.close())
+			err = errors.Join(err, s.replica.Close())
 		}
 		opened <- err
 	}
@@ -43,47 +47,47 @@ func Open(cfg Config) (*Store, error) {
 			return nil, err
 		}
 		return s, nil
-	case err := <-s.lifecycle.abandoned():
+	case err := <-s.lifecycle.Abandoned():
 		return nil, err // files and locks stay held until the process exits
 	}
 }
 
 func (s *Store) open() (err error) {
 	started := s.cfg.Now()
-	if err := s.replica.openDir(); err != nil {
+	if err := s.replica.OpenDir(); err != nil {
 		return err
 	}
-	s.id = s.replica.node().RaftID
+	s.id = s.replica.Node().RaftID
 	s.wire(started)
-	s.pipeline.start()
-	s.health.start()
-	if err := s.replica.open(s.pipeline.attach); err != nil {
+	s.pipeline.Start()
+	s.health.Start()
+	if err := s.replica.Open(s.pipeline.Attach); err != nil {
 		return err
 	}
-	applied := s.replica.appliedIndex()
+	applied := s.replica.AppliedIndex()
 	if err := s.pipeline.Replay(); err != nil {
 		return err
 	}
 	if err := s.replica.Dir().MarkReady(); err != nil {
 		return err
 	}
-	s.checkpoints.start()
+	s.checkpoints.Start()
 	s.sweeper.start()
 	s.timekeeper.start()
-	s.reclaimer.start()
+	s.reclaimer.Start()
 	s.scrubber.start()
-	s.fetcher.start()
-	s.server.start()
+	s.fetcher.Start()
+	s.server.Start()
 	if err := s.beginIncarnation(); err != nil {
 		return err
 	}
 	if s.cfg.Transport != nil {
-		s.cluster.Discovery.start()
-		s.cluster.Failover.start()
+		s.cluster.Discovery.Start()
+		s.cluster.Failover.Start()
 		s.repair.start()
 		s.ticker.start()
 	}
-	last := s.replica.appliedIndex()
+	last := s.replica.AppliedIndex()
 	s.cfg.Logger.Info("store opened", "dir", s.cfg.Dir, "member", s.id, "replayed", last-applied, "index", last,
 		"duration", s.cfg.Now().Sub(started), "write_method", s.replica.Current().Log.Method())
 	return nil
@@ -92,16 +96,16 @@ func (s *Store) open() (err error) {
 // beginIncarnation starts registering the incarnation. On a sole voter it also completes the
 // registration; otherwise the ticker does.
 func (s *Store) beginIncarnation() error {
-	if err := s.cluster.Incarnation.begin(); err != nil {
+	if err := s.cluster.Incarnation.Begin(); err != nil {
 		return err
 	}
-	s.pipeline.drain()
-	if err := s.cluster.Incarnation.confirm(); err != nil {
+	s.pipeline.Drain()
+	if err := s.cluster.Incarnation.Confirm(); err != nil {
 		return err
 	}
-	s.pipeline.drain()
+	s.pipeline.Drain()
 	if s.cluster.Membership.SoleVoter() && !s.cluster.Incarnation.Active() {
-		return errors.Join(errors.New("the node's incarnation did not begin"), s.lifecycle.err())
+		return errors.Join(errors.New("the node's incarnation did not begin"), s.lifecycle.Err())
 	}
 	return nil
 }
@@ -110,11 +114,11 @@ func (s *Store) beginIncarnation() error {
 // crash. Any error also fails the store.
 func (s *Store) installSnapshot(path string, index, term uint64) error {
 	defer s.pipeline.Wake()
-	return s.replica.install(path, index, term, s.pipeline.detach, func(state State) error {
-		if err := s.pipeline.attach(state); err != nil {
+	return s.replica.Install(path, index, term, s.pipeline.Detach, func(state replica.State) error {
+		if err := s.pipeline.Attach(state); err != nil {
 			return err
 		}
-		s.cluster.Incarnation.handleSnapshot(state.Ledger)
+		s.cluster.Incarnation.HandleSnapshot(state.Ledger)
 		return nil
 	})
 }
@@ -123,19 +127,19 @@ func (s *Store) installSnapshot(path string, index, term uint64) error {
 // nothing to replay, and releases the data directory. Proposed batches that this node has not applied
 // complete with an unknown outcome. The caller must have stopped submitting.
 func (s *Store) Close() error {
-	if !s.lifecycle.beginClose() {
+	if !s.lifecycle.BeginClose() {
 		return nil
 	}
 	s.sweeper.close()
 	if s.cluster.Membership.SoleVoter() {
-		s.pipeline.drain()
+		s.pipeline.Drain()
 	}
-	s.pipeline.cancelCalls()
+	s.pipeline.CancelCalls()
 	s.cfg.Background.Close()
-	s.pipeline.close()
+	s.pipeline.Close()
 	var err error
-	if s.lifecycle.err() == nil {
-		err = errors.Join(s.checkpoints.finalCheckpoint(), s.replica.Current().Log.ConfirmLastFrame())
+	if s.lifecycle.Err() == nil {
+		err = errors.Join(s.checkpoints.FinalCheckpoint(), s.replica.Current().Log.ConfirmLastFrame())
 	}
-	return errors.Join(err, s.replica.close())
+	return errors.Join(err, s.replica.Close())
 }

@@ -6,28 +6,34 @@ import (
 
 	"go.etcd.io/raft/v3/raftpb"
 	"google.golang.org/protobuf/proto"
+
+	"github.com/quipudb/quipu/internal/raftstore/cluster"
+	"github.com/quipudb/quipu/internal/raftstore/health"
+	"github.com/quipudb/quipu/internal/raftstore/pipeline"
+	"github.com/quipudb/quipu/internal/raftstore/replica"
+	"github.com/quipudb/quipu/internal/raftstore/snapshot"
 )
 
 // receiver dispatches messages from peers to the components that handle them.
 type receiver struct {
-	env
-	replica   *replica
-	leader    *leaderState
-	peers     *peerTable
-	reads     *readIndex
-	freshness *freshnessTracker
-	pipeline  *pipeline
+	replica.Env
+	replica   *replica.Replica
+	leader    *cluster.Leader
+	peers     *cluster.Peers
+	reads     *pipeline.ReadIndex
+	freshness *pipeline.FreshnessTracker
+	pipeline  *pipeline.Pipeline
 	status    *statusExchange
-	prober    *prober
-	failover  *failover
-	fetcher   *snapshotFetcher
-	server    *snapshotServer
+	prober    *health.Prober
+	failover  *cluster.Failover
+	fetcher   *snapshot.Fetcher
+	server    *snapshot.Server
 }
 
 // receive handles one message, without waiting for the disk. more is true if another message is ready to
 // be delivered.
 func (r *receiver) receive(from uint64, kind uint8, payload []byte, more bool) {
-	if r.lifecycle.stopped() {
+	if r.Lifecycle.Stopped() {
 		return
 	}
 	r.dispatch(from, kind, payload)
@@ -37,48 +43,48 @@ func (r *receiver) receive(from uint64, kind uint8, payload []byte, more bool) {
 }
 
 func (r *receiver) dispatch(from uint64, kind uint8, payload []byte) {
-	now := r.cfg.Now()
-	r.peers.markSeen(from, now)
+	now := r.Config.Now()
+	r.peers.MarkSeen(from, now)
 	switch kind {
-	case kindRaft:
+	case cluster.KindRaft:
 		m := new(raftpb.Message)
-		if err := proto.Unmarshal(payload, m); err != nil || m.GetFrom() != from || m.GetTo() != r.id || m.GetType() == raftpb.MsgSnap {
-			r.logger.Warn("dropping invalid raft message", "member", from, "type", m.GetType().String(), "error", err)
+		if err := proto.Unmarshal(payload, m); err != nil || m.GetFrom() != from || m.GetTo() != r.ID || m.GetType() == raftpb.MsgSnap {
+			r.Logger.Warn("dropping invalid raft message", "member", from, "type", m.GetType().String(), "error", err)
 			return
 		}
-		if claimsLeadership(m) && r.prober.steppedAside(from) {
+		if claimsLeadership(m) && r.prober.SteppedAside(from) {
 			return // a transfer needs several round trips, which a slow network may never complete in time
 		}
-		if err := r.pipeline.checkForRollback(m); err != nil {
-			r.lifecycle.fail(err)
+		if err := r.pipeline.CheckForRollback(m); err != nil {
+			r.Lifecycle.Fail(err)
 			return
 		}
 		if err := r.checkLeaderCompleteness(m); err != nil {
-			r.lifecycle.fail(err)
+			r.Lifecycle.Fail(err)
 			return
 		}
 		if t := m.GetType(); from == r.leader.ID() && (t == raftpb.MsgApp || t == raftpb.MsgHeartbeat) {
-			r.peers.markLeaderSeen(now)
+			r.peers.MarkLeaderSeen(now)
 			if t == raftpb.MsgApp { // a heartbeat may understate the commit index
-				r.freshness.observeCommit(m.GetCommit(), m.GetTerm(), now)
+				r.freshness.ObserveCommit(m.GetCommit(), m.GetTerm(), now)
 			}
 		}
 		r.pipeline.Step(m)
-	case kindForward, kindForwardCalls:
-		r.pipeline.ProposeForwarded(from, payload, kind == kindForwardCalls)
-	case kindStatus:
+	case cluster.KindForward, cluster.KindForwardCalls:
+		r.pipeline.ProposeForwarded(from, payload, kind == cluster.KindForwardCalls)
+	case cluster.KindStatus:
 		r.status.receive(from, payload)
-	case kindProbe:
-		r.prober.receive(from, payload, now)
-		if r.prober.steppedAside(from) {
-			r.failover.abandon(from)
+	case cluster.KindProbe:
+		r.prober.Receive(from, payload, now)
+		if r.prober.SteppedAside(from) {
+			r.failover.Abandon(from)
 		}
-	case kindSnapshot:
-		r.fetcher.fetchFrom(from)
-	case kindFetch:
-		r.server.handleRequest(from, payload)
-	case kindChunk:
-		r.fetcher.handleChunk(from, payload)
+	case cluster.KindSnapshot:
+		r.fetcher.FetchFrom(from)
+	case cluster.KindFetch:
+		r.server.HandleRequest(from, payload)
+	case cluster.KindChunk:
+		r.fetcher.HandleChunk(from, payload)
 	}
 }
 
@@ -90,7 +96,7 @@ func (r *receiver) checkLeaderCompleteness(m *raftpb.Message) error {
 		return nil
 	}
 	// A deposed leader may lack the entry, even if its term is later than the entry's (figure 8 of the paper).
-	index, term := r.reads.applied()
+	index, term := r.reads.Applied()
 	if m.GetTerm() < max(term, r.leader.Term()) {
 		return nil
 	}
@@ -98,7 +104,7 @@ func (r *receiver) checkLeaderCompleteness(m *raftpb.Message) error {
 	conflicts := func(i, t uint64) bool { return i <= index && t > term || i >= index && t < term }
 	entryConflicts := func(e *raftpb.Entry) bool { return conflicts(e.GetIndex(), e.GetTerm()) }
 	if conflicts(m.GetIndex(), m.GetLogTerm()) || slices.ContainsFunc(m.Entries, entryConflicts) {
-		return r.replica.markDiverged(fmt.Sprintf("the leader lacks the committed entry %d", index))
+		return r.replica.MarkDiverged(fmt.Sprintf("the leader lacks the committed entry %d", index))
 	}
 	return nil
 }

@@ -10,6 +10,11 @@ import (
 	"go.etcd.io/raft/v3/tracker"
 
 	"github.com/quipudb/quipu/internal/ledger"
+	"github.com/quipudb/quipu/internal/raftstore/cluster"
+	"github.com/quipudb/quipu/internal/raftstore/health"
+	"github.com/quipudb/quipu/internal/raftstore/logclock"
+	"github.com/quipudb/quipu/internal/raftstore/pipeline"
+	"github.com/quipudb/quipu/internal/raftstore/replica"
 )
 
 const (
@@ -25,18 +30,18 @@ const (
 // reconciler makes the leader's changes to the cluster: it evicts dead voters, promotes learners,
 // upgrades the ledger version and gives up leadership. It keeps no state between calls.
 type reconciler struct {
-	env
-	replica  *replica
-	clock    *clock
-	peers    *peerTable
-	prober   *prober
-	router   *router
-	pipeline *pipeline
+	replica.Env
+	replica  *replica.Replica
+	clock    *logclock.Clock
+	peers    *cluster.Peers
+	prober   *health.Prober
+	router   *cluster.Router
+	pipeline *pipeline.Pipeline
 }
 
 // reconcile proposes at most one membership change.
 func (r *reconciler) reconcile() {
-	st := r.pipeline.raftStatus()
+	st := r.pipeline.RaftStatus()
 	if !canChangeMembers(st) {
 		return
 	}
@@ -60,15 +65,15 @@ func canChangeMembers(st raft.Status) bool {
 func (r *reconciler) upgradeLedger(st raft.Status) {
 	target := uint64(ledger.MaxVersion)
 	for id := range st.Progress {
-		if id != r.id {
-			report, _ := r.peers.report(id)
+		if id != r.ID {
+			report, _ := r.peers.Report(id)
 			target = min(target, report.Version)
 		}
 	}
-	if current := r.replica.ledgerVersion(); target > current {
-		r.logger.Info("upgrading ledger version", "from", current, "to", target)
-		e := ledger.Entry{Type: ledger.EntryVersion, Timestamp: r.clock.timestamp(), Version: target}
-		r.router.proposeIdempotent(ledger.AppendEntry(nil, &e))
+	if current := r.replica.LedgerVersion(); target > current {
+		r.Logger.Info("upgrading ledger version", "from", current, "to", target)
+		e := ledger.Entry{Type: ledger.EntryVersion, Timestamp: r.clock.Timestamp(), Version: target}
+		r.router.ProposeIdempotent(ledger.AppendEntry(nil, &e))
 	}
 }
 
@@ -81,11 +86,11 @@ func (r *reconciler) nextChange(st raft.Status) *raftpb.ConfChangeV2 {
 		return nil
 	}
 	var dead, ready []uint64
-	now, electionTimeout := r.cfg.Now(), r.cfg.TickInterval*time.Duration(r.cfg.ElectionTicks)
+	now, electionTimeout := r.Config.Now(), r.Config.TickInterval*time.Duration(r.Config.ElectionTicks)
 	for _, id := range slices.Sorted(maps.Keys(st.Progress)) {
-		p, silent := st.Progress[id], r.peers.silentFor(id, now)
+		p, silent := st.Progress[id], r.peers.SilentFor(id, now)
 		switch {
-		case !p.IsLearner && r.cfg.DeadAfter > 0 && int64(silent/r.cfg.HealthInterval) > int64(r.cfg.DeadAfter):
+		case !p.IsLearner && r.Config.DeadAfter > 0 && int64(silent/r.Config.HealthInterval) > int64(r.Config.DeadAfter):
 			dead = append(dead, id)
 		case p.IsLearner && silent < electionTimeout && caughtUp(p, st.Applied):
 			ready = append(ready, id)
@@ -143,13 +148,13 @@ func (r *reconciler) stepDown() {
 		}
 		best, match := uint64(0), uint64(0)
 		node.WithProgress(func(id uint64, _ raft.ProgressType, p tracker.Progress) {
-			available := p.State == tracker.StateReplicate && r.peers.seenWithin(id, replyTimeout)
-			if id != r.id && !p.IsLearner && available && r.prober.mayLead(id) && p.Match > match {
+			available := p.State == tracker.StateReplicate && r.peers.SeenWithin(id, health.ReplyTimeout)
+			if id != r.ID && !p.IsLearner && available && r.prober.MayLead(id) && p.Match > match {
 				best, match = id, p.Match
 			}
 		})
 		if best != 0 {
-			r.logger.Info("transferring leadership", "member", best)
+			r.Logger.Info("transferring leadership", "member", best)
 			node.TransferLeader(best)
 		}
 	})
@@ -158,11 +163,11 @@ func (r *reconciler) stepDown() {
 // proposeMemberChange proposes a raft configuration change and the matching ledger change as one
 // entry.
 func (r *reconciler) proposeMemberChange(c *raftpb.ConfChangeV2, ledgerChange *ledger.MembershipChange) {
-	c.Context = ledger.AppendEntry(nil, &ledger.Entry{Type: ledger.EntryMembers, Timestamp: r.clock.timestamp(), Change: *ledgerChange})
+	c.Context = ledger.AppendEntry(nil, &ledger.Entry{Type: ledger.EntryMembers, Timestamp: r.clock.Timestamp(), Change: *ledgerChange})
 	r.pipeline.Propose(func(node *raft.RawNode) { r.proposeConfChange(node, c) })
 }
 
 func (r *reconciler) proposeConfChange(node *raft.RawNode, c *raftpb.ConfChangeV2) {
-	r.logger.Info("proposing membership change", "change", raftpb.ConfChangesToString(c.Changes))
+	r.Logger.Info("proposing membership change", "change", raftpb.ConfChangesToString(c.Changes))
 	_ = node.ProposeConfChange(c)
 }

@@ -11,7 +11,11 @@ import (
 
 	"github.com/quipudb/quipu/internal/background"
 	"github.com/quipudb/quipu/internal/ledger"
+	"github.com/quipudb/quipu/internal/raftstore/cluster"
 	"github.com/quipudb/quipu/internal/raftstore/datadir"
+	"github.com/quipudb/quipu/internal/raftstore/health"
+	"github.com/quipudb/quipu/internal/raftstore/pipeline"
+	"github.com/quipudb/quipu/internal/raftstore/replica"
 )
 
 // This file lets a corrupt node repair itself. It follows Alagappan et al., "Protocol-Aware Recovery for
@@ -44,24 +48,24 @@ const (
 // Before each wait, it calls waiting with the reason. If its own error matches ErrRepairable, call it again
 // with that error.
 func Repair(ctx context.Context, cfg Config, cause error, waiting func(reason string)) error {
-	if err := cfg.applyDefaults(); err != nil {
+	if err := cfg.ApplyDefaults(); err != nil {
 		return fmt.Errorf("raft store: %w", err)
 	}
 	wait := repairWait{logger: cfg.Logger}
-	try := func() (response, error) { return tryRepair(ctx, &cfg) }
-	if resumable, ok := errors.AsType[resumableError](cause); ok {
-		try = func() (response, error) { return tryResume(ctx, &cfg, resumable.Since) }
+	try := func() (cluster.Response, error) { return tryRepair(ctx, &cfg) }
+	if resumable, ok := errors.AsType[replica.ResumableError](cause); ok {
+		try = func() (cluster.Response, error) { return tryResume(ctx, &cfg, resumable.Since) }
 		sleep(ctx, repairRetryInterval) // avoids a busy loop if the files verify but Open cannot read them
 	}
 	for {
 		start := cfg.Now()
 		r, err := try()
 		switch {
-		case isReadError(err):
-			r = pendingResponse(err.Error()) // NODE is unreadable
-		case err != nil || r.State == stateDone:
+		case replica.IsReadError(err):
+			r = cluster.PendingResponse(err.Error()) // NODE is unreadable
+		case err != nil || r.State == cluster.StateDone:
 			return err
-		case r.State == stateRejected:
+		case r.State == cluster.StateRejected:
 			return fmt.Errorf("%w: %s; use an empty data directory to join as a new node", ErrRemoved, r.Reason)
 		}
 		wait.log(r.Reason)
@@ -83,34 +87,34 @@ func sleep(ctx context.Context, d time.Duration) {
 
 // tryRepair asks for a repair once, and sets the data aside if it is granted. It does not keep the directory
 // locked, so that an operator can verify it while the node waits.
-func tryRepair(ctx context.Context, cfg *Config) (response, error) {
+func tryRepair(ctx context.Context, cfg *Config) (cluster.Response, error) {
 	node, err := datadir.Read(cfg.FS, cfg.Dir)
 	if err != nil || node.Cluster == (datadir.ID{}) || node.Leaving {
-		return response{State: stateDone}, wrapCorruption(err) // a repair or rebuild has already begun
+		return cluster.Response{State: cluster.StateDone}, replica.WrapCorruption(err) // a repair or rebuild has already begun
 	}
 	if reason := spaceProblem(cfg, node); reason != "" {
-		return pendingResponse(reason), nil
+		return cluster.PendingResponse(reason), nil
 	}
-	r := pendingResponse("no other node of the cluster is reachable")
-	for _, addr := range peerAddrs(cfg, cfg.JoinAddrs, node) {
-		ctx, cancel := context.WithTimeout(ctx, commandTimeout)
-		reply, err := sendCommand(ctx, cfg.Transport, addr, command{Action: actionRepair, Name: node.Name, Member: node.RaftID})
+	r := cluster.PendingResponse("no other node of the cluster is reachable")
+	for _, addr := range cluster.PeerAddrs(cfg, cfg.JoinAddrs, node) {
+		ctx, cancel := context.WithTimeout(ctx, cluster.CommandTimeout)
+		reply, err := cluster.SendCommand(ctx, cfg.Transport, addr, cluster.Command{Action: cluster.ActionRepair, Name: node.Name, Member: node.RaftID})
 		cancel()
 		if err == nil && reply.Cluster == node.Cluster {
 			r = reply
 		}
-		if r.State != statePending {
+		if r.State != cluster.StatePending {
 			break
 		}
 	}
-	if r.State != stateDone {
+	if r.State != cluster.StateDone {
 		return r, nil
 	}
 	dir, err := datadir.Open(cfg.Dir, datadir.Options{FS: cfg.FS, NodeName: cfg.NodeName})
 	if errors.Is(err, datadir.ErrInUse) {
-		return pendingResponse(err.Error()), nil
+		return cluster.PendingResponse(err.Error()), nil
 	} else if err != nil {
-		return r, wrapCorruption(err)
+		return r, replica.WrapCorruption(err)
 	}
 	defer dir.Close()
 	cfg.Logger.Warn("repairing", "old_data", cfg.FS.PathJoin(cfg.Dir, datadir.BeforeRepairDir))
@@ -152,8 +156,8 @@ func (w *repairWait) log(reason string) {
 // the leader has granted a repair, or read errors have ended. Stopping earlier could leave the cluster without
 // a majority.
 type repairRequester struct {
-	env
-	replica  *replica
+	replica.Env
+	replica  *replica.Replica
 	admin    *admin
 	diverged func() bool // reports whether the voters disagree on a checksum
 	rescrub  func()      // scrubber.wake
@@ -171,18 +175,18 @@ type finding struct {
 }
 
 func (r *repairRequester) start() {
-	r.wait.logger = r.logger
-	r.task = r.cfg.Background.Start("repair", background.Never, r.step)
+	r.wait.logger = r.Logger
+	r.task = r.Config.Background.Start("repair", background.Never, r.step)
 }
 
 // report records err if it indicates corruption, and reports whether it does. It does not block.
 func (r *repairRequester) report(err error) (corrupt bool) {
-	if err = wrapCorruption(err); !errors.Is(err, ErrCorrupt) {
+	if err = replica.WrapCorruption(err); !errors.Is(err, ErrCorrupt) {
 		return false
 	}
-	firstDamage := !isReadError(err) && !r.damaged.Swap(true)
-	if r.cause.CompareAndSwap(nil, &finding{err, r.cfg.Now()}) || firstDamage {
-		r.logger.Error("corruption found", "error", err)
+	firstDamage := !replica.IsReadError(err) && !r.damaged.Swap(true)
+	if r.cause.CompareAndSwap(nil, &finding{err, r.Config.Now()}) || firstDamage {
+		r.Logger.Error("corruption found", "error", err)
 		r.rescrub()
 	}
 	return true
@@ -191,7 +195,7 @@ func (r *repairRequester) report(err error) (corrupt bool) {
 // resumableSince returns the time of the first read error, which is now if none was reported. ok is false if the
 // node has a reason to doubt its data, and so must not resume.
 func (r *repairRequester) resumableSince() (since time.Time, ok bool) {
-	since = r.cfg.Now()
+	since = r.Config.Now()
 	if cause := r.cause.Load(); cause != nil {
 		since = cause.at
 	}
@@ -201,7 +205,7 @@ func (r *repairRequester) resumableSince() (since time.Time, ok bool) {
 // stopToResume stops the store if the node may resume. The scrubber calls it once read errors have ended.
 func (r *repairRequester) stopToResume() {
 	if _, ok := r.resumableSince(); ok {
-		r.lifecycle.fail(r.cause.Load().err)
+		r.Lifecycle.Fail(r.cause.Load().err)
 	}
 }
 
@@ -215,17 +219,17 @@ func (r *repairRequester) wakeIfCorrupt() {
 }
 
 func (r *repairRequester) step() time.Duration {
-	if since, ok := r.resumableSince(); ok && r.cfg.Now().Sub(since) < readErrorGrace {
+	if since, ok := r.resumableSince(); ok && r.Config.Now().Sub(since) < readErrorGrace {
 		return background.Never
 	}
-	if reason := spaceProblem(r.cfg, r.replica.node()); reason != "" {
+	if reason := spaceProblem(r.Config, r.replica.Node()); reason != "" {
 		r.wait.log(reason)
 		return background.Never
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), commandTimeout)
+	ctx, cancel := context.WithTimeout(context.Background(), cluster.CommandTimeout)
 	defer cancel()
-	if reply := r.admin.execute(ctx, command{Action: actionRepair, Name: r.cfg.NodeName, Member: r.id}); reply.State == stateDone {
-		r.lifecycle.fail(r.cause.Load().err)
+	if reply := r.admin.execute(ctx, cluster.Command{Action: cluster.ActionRepair, Name: r.Config.NodeName, Member: r.ID}); reply.State == cluster.StateDone {
+		r.Lifecycle.Fail(r.cause.Load().err)
 	} else {
 		r.wait.log(reply.Reason)
 	}
@@ -234,55 +238,55 @@ func (r *repairRequester) step() time.Duration {
 
 // repairGranter decides on the leader which member may repair itself. It is safe for concurrent use.
 type repairGranter struct {
-	env
-	replica  *replica
-	pipeline *pipeline
-	peers    *peerTable
-	prober   *prober
+	replica.Env
+	replica  *replica.Replica
+	pipeline *pipeline.Pipeline
+	peers    *cluster.Peers
+	prober   *health.Prober
 
 	mu        sync.Mutex
 	grantee   string // name of the node that got the latest grant
 	grantedAt time.Time
 }
 
-// grant handles a command with actionRepair.
-func (g *repairGranter) grant(c command) response {
-	members := g.replica.members()
+// grant handles a command with cluster.ActionRepair.
+func (g *repairGranter) grant(c cluster.Command) cluster.Response {
+	members := g.replica.Members()
 	if m := findMember(members, c.Name); m == nil || m.ID != c.Member {
-		if c.Member >= g.replica.nextMemberID() {
-			return pendingResponse("the leader is catching up")
+		if c.Member >= g.replica.NextMemberID() {
+			return cluster.PendingResponse("the leader is catching up")
 		}
-		return rejectedResponse("member %d (node %q) no longer belongs to the cluster", c.Member, c.Name)
+		return cluster.RejectedResponse("member %d (node %q) no longer belongs to the cluster", c.Member, c.Name)
 	}
-	if g.prober.majorityDelay(c.Member) > maxRepairDelay {
-		return pendingResponse("the other voters do not form a healthy majority")
+	if g.prober.MajorityDelay(c.Member) > maxRepairDelay {
+		return cluster.PendingResponse("the other voters do not form a healthy majority")
 	}
-	if c.Member == g.id {
-		return pendingResponse("this node is the leader; transferring leadership first")
+	if c.Member == g.ID {
+		return cluster.PendingResponse("this node is the leader; transferring leadership first")
 	}
 	if reason := g.replicationProblem(c.Member, members); reason != "" {
-		return pendingResponse(reason)
+		return cluster.PendingResponse(reason)
 	}
-	now := g.cfg.Now()
+	now := g.Config.Now()
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if g.grantee != c.Name && now.Sub(g.grantedAt) < repairGrantTTL {
-		return pendingResponse(fmt.Sprintf("node %q is being repaired", g.grantee))
+		return cluster.PendingResponse(fmt.Sprintf("node %q is being repaired", g.grantee))
 	}
-	g.logger.Info("granting repair", "node", c.Name, "member", c.Member)
+	g.Logger.Info("granting repair", "node", c.Name, "member", c.Member)
 	g.grantee, g.grantedAt = c.Name, now
-	return response{State: stateDone}
+	return cluster.Response{State: cluster.StateDone}
 }
 
 // replicationProblem explains why the other members are too far behind for a repair, or returns "". A live
 // learner that is behind may be in the middle of a repair itself.
 func (g *repairGranter) replicationProblem(corrupt uint64, members []ledger.Member) string {
-	st := g.pipeline.raftStatus()
+	st := g.pipeline.RaftStatus()
 	current := 0 // voters that are up to date
 	for _, m := range members {
 		switch p := st.Progress[m.ID]; {
 		case m.ID == corrupt:
-		case p.IsLearner && !caughtUp(p, st.Applied) && g.peers.seenWithin(m.ID, aliveTimeout):
+		case p.IsLearner && !caughtUp(p, st.Applied) && g.peers.SeenWithin(m.ID, cluster.AliveTimeout):
 			return fmt.Sprintf("node %q is catching up", m.Name)
 		case !p.IsLearner && caughtUp(p, st.Applied):
 			current++
@@ -294,26 +298,26 @@ func (g *repairGranter) replicationProblem(corrupt uint64, members []ledger.Memb
 	return ""
 }
 
-// explainFailure is like wrapCorruption for an error that stops the store. It decides whether the node may resume,
+// explainFailure is like replica.WrapCorruption for an error that stops the store. It decides whether the node may resume,
 // needs a repair, or needs an operator.
 func (s *Store) explainFailure(err error) error {
 	if s.replica.Dir() == nil {
-		return wrapStartupError(s.cfg, err) // an error about NODE includes the remedy
+		return replica.WrapStartupError(s.cfg, err) // an error about NODE includes the remedy
 	}
-	if err = wrapCorruption(err); !errors.Is(err, ErrCorrupt) {
+	if err = replica.WrapCorruption(err); !errors.Is(err, ErrCorrupt) {
 		return err
 	}
-	if isReadError(err) {
+	if replica.IsReadError(err) {
 		if since, ok := s.repair.resumableSince(); ok {
-			return resumableError{Err: err, Since: since}
+			return replica.ResumableError{Err: err, Since: since}
 		}
 	}
-	return explainCorruption(s.cfg, s.replica.node(), err)
+	return explainCorruption(s.cfg, s.replica.Node(), err)
 }
 
 // explainCorruption adds ErrRepairable to an error that matches ErrCorrupt, or the remedy if the node needs an operator.
 func explainCorruption(cfg *Config, node datadir.Node, err error) error {
-	if errors.Is(err, errDiverged) {
+	if errors.Is(err, replica.ErrDiverged) {
 		return fmt.Errorf("%w; this copy may hold writes that the others lack, so compare the copies before you replace it; "+
 			"quipu node rebuild --data %s keeps it in %s", err, cfg.Dir, datadir.BeforeRebuildDir)
 	}
@@ -328,7 +332,7 @@ func manualRemedy(cfg *Config, node datadir.Node) string {
 	switch {
 	case cfg.Transport == nil && len(node.Peers) > 0:
 		return "start the node with --peer, so that the other nodes can repair it"
-	case len(node.Peers) == 0 && (node.RaftID == bootstrapID || len(cfg.JoinAddrs) == 0):
+	case len(node.Peers) == 0 && (node.RaftID == replica.BootstrapID || len(cfg.JoinAddrs) == 0):
 		return "no other node has a copy, so keep this directory and create a new one with quipu restore"
 	}
 	return ""
@@ -338,6 +342,6 @@ func manualRemedy(cfg *Config, node datadir.Node) string {
 func (s *Store) handleCorruptRead(err error) {
 	s.repair.report(err)
 	if s.cluster.Membership.SoleMember() {
-		s.lifecycle.fail(err) // no repair is coming, and requests have begun to fail
+		s.lifecycle.Fail(err) // no repair is coming, and requests have begun to fail
 	}
 }

@@ -14,7 +14,10 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/quipudb/quipu/clients/go/quipu"
+	"github.com/quipudb/quipu/internal/raftstore/cluster"
 	"github.com/quipudb/quipu/internal/raftstore/datadir"
+	"github.com/quipudb/quipu/internal/raftstore/health"
+	"github.com/quipudb/quipu/internal/raftstore/replica"
 	"github.com/quipudb/quipu/internal/raftstore/wal"
 	"github.com/quipudb/quipu/internal/store"
 	"github.com/quipudb/quipu/internal/testutil/mutant"
@@ -32,7 +35,7 @@ func saveColdData(t *testing.T, s *Store) {
 	p := newPool(t, s)
 	defer p.Close()
 	mustDo(t, p, secretOps(store.OpAdd, nil)...)
-	if err := errors.Join(s.reads.wait(t.Context()), s.checkpoints.checkpoint()); err != nil {
+	if err := errors.Join(s.reads.Wait(t.Context()), s.checkpoints.Checkpoint()); err != nil {
 		t.Fatal(err)
 	}
 }
@@ -108,10 +111,10 @@ func TestRepairNeedsHealthyMajority(t *testing.T) {
 	healthy, corrupt, down := nodes[0], nodes[1], nodes[2]
 	down.endpoint.setPartitioned(true)
 	poll.Until(t, "the absence to be noticed", func() bool {
-		return healthy.prober.majorityDelay(corrupt.id) > maxRepairDelay && healthy.TransferLeadership(t.Context(), "n1") == nil
+		return healthy.prober.MajorityDelay(corrupt.id) > maxRepairDelay && healthy.TransferLeadership(t.Context(), "n1") == nil
 	})
-	request := command{Action: actionRepair, Name: "n2", Member: corrupt.id}
-	if r := corrupt.admin.execute(t.Context(), request); r.State != statePending {
+	request := cluster.Command{Action: cluster.ActionRepair, Name: "n2", Member: corrupt.id}
+	if r := corrupt.admin.execute(t.Context(), request); r.State != cluster.StatePending {
 		t.Fatalf("repair without a majority: got %+v, want it to be pending", r)
 	}
 	corrupt.repair.report(&wal.CorruptionError{File: "segment"})
@@ -120,7 +123,7 @@ func TestRepairNeedsHealthyMajority(t *testing.T) {
 	down.endpoint.setPartitioned(false)
 	poll.Until(t, "the repair to be granted", func() bool { return errors.Is(corrupt.Err(), ErrRepairable) })
 	request.Member = 1 // an older data directory of the node
-	if r := healthy.admin.execute(t.Context(), request); r.State == stateDone {
+	if r := healthy.admin.execute(t.Context(), request); r.State == cluster.StateDone {
 		t.Error("the leader granted a repair to a node that is not the current member")
 	}
 }
@@ -159,7 +162,7 @@ func TestDivergenceIsNotRepaired(t *testing.T) {
 	poll.Until(t, "the node to stop", func() bool {
 		mustDo(t, nodes[0].pool, add("c", 1, store.RequestID{}))
 		index := diverged.Stats().Ledger.AppliedIndex
-		report, _ := json.Marshal(statusReport{WallClock: time.Now().UnixMilli(), ChecksumIndex: index, Checksum: 42})
+		report, _ := json.Marshal(cluster.StatusReport{WallClock: time.Now().UnixMilli(), ChecksumIndex: index, Checksum: 42})
 		diverged.admission.status.checksumIndex.Store(index)
 		for _, m := range nodes[:2] {
 			diverged.admission.status.receive(m.id, report)
@@ -173,7 +176,7 @@ func TestDivergenceIsNotRepaired(t *testing.T) {
 		s.Close()
 	}
 	for _, err := range []error{diverged.Err(), restartErr} {
-		if !errors.Is(err, errDiverged) || !errors.Is(err, ErrCorrupt) || errors.Is(err, ErrRepairable) {
+		if !errors.Is(err, replica.ErrDiverged) || !errors.Is(err, ErrCorrupt) || errors.Is(err, ErrRepairable) {
 			t.Errorf("got %v, want a divergence that is not repairable", err)
 		}
 	}
@@ -186,13 +189,13 @@ func TestOneGrantAtATime(t *testing.T) {
 	for _, m := range nodes {
 		defer m.stop()
 	}
-	request := func(m *member) response {
-		return m.admin.execute(t.Context(), command{Action: actionRepair, Name: m.cfg.NodeName, Member: m.id})
+	request := func(m *member) cluster.Response {
+		return m.admin.execute(t.Context(), cluster.Command{Action: cluster.ActionRepair, Name: m.cfg.NodeName, Member: m.id})
 	}
 	poll.Until(t, "the first grant", func() bool {
-		return nodes[0].TransferLeadership(t.Context(), "n1") == nil && request(nodes[1]).State == stateDone
+		return nodes[0].TransferLeadership(t.Context(), "n1") == nil && request(nodes[1]).State == cluster.StateDone
 	})
-	if r := request(nodes[2]); r.State != statePending {
+	if r := request(nodes[2]); r.State != cluster.StatePending {
 		t.Errorf("second repair: got %+v, want it to be pending", r)
 	}
 }
@@ -210,9 +213,9 @@ func TestRepairNeedsFastMajority(t *testing.T) {
 	poll.Until(t, "the node to step aside", func() bool { return hung.FaultDuration() > time.Second })
 	corrupt.repair.report(&wal.CorruptionError{File: "segment"})
 	poll.Until(t, "the node to be needed again", func() bool {
-		return leader.prober.conditionOf(corrupt.id) == Corrupt && leader.prober.conditionOf(hung.id) == Healthy
+		return leader.prober.ConditionOf(corrupt.id) == health.Corrupt && leader.prober.ConditionOf(hung.id) == health.Healthy
 	})
-	if r := corrupt.admin.execute(t.Context(), command{Action: actionRepair, Name: "n2", Member: corrupt.id}); r.State != statePending {
+	if r := corrupt.admin.execute(t.Context(), cluster.Command{Action: cluster.ActionRepair, Name: "n2", Member: corrupt.id}); r.State != cluster.StatePending {
 		t.Errorf("got %+v, want the repair to be pending", r)
 	}
 }
@@ -265,9 +268,9 @@ func TestDivergenceWhileVoterIsDown(t *testing.T) {
 	admission := nodes[0].admission
 	poll.Until(t, "the node to reject writes", func() bool {
 		index := nodes[0].Stats().Ledger.AppliedIndex
-		report, _ := json.Marshal(statusReport{WallClock: time.Now().UnixMilli(), ChecksumIndex: index, Checksum: 42})
+		report, _ := json.Marshal(cluster.StatusReport{WallClock: time.Now().UnixMilli(), ChecksumIndex: index, Checksum: 42})
 		admission.status.checksumIndex.Store(index)
 		admission.status.receive(nodes[1].id, report)
-		return admission.problem() == Diverged && admission.check() == quipu.CodeNotReady
+		return admission.problem() == health.Diverged && admission.check() == quipu.CodeNotReady
 	})
 }

@@ -7,7 +7,9 @@ import (
 	"io/fs"
 	"time"
 
+	"github.com/quipudb/quipu/internal/raftstore/cluster"
 	"github.com/quipudb/quipu/internal/raftstore/datadir"
+	"github.com/quipudb/quipu/internal/raftstore/replica"
 )
 
 // This file lets a node resume with its own files after read errors. A bad sector and a short outage of shared
@@ -26,23 +28,23 @@ const readErrorGrace = 30 * time.Second
 
 // tryResume verifies the data directory once, and falls back on tryRepair if the read errors have lasted too long.
 // If it finds other corruption, it returns an error that is not resumable.
-func tryResume(ctx context.Context, cfg *Config, since time.Time) (response, error) {
+func tryResume(ctx context.Context, cfg *Config, since time.Time) (cluster.Response, error) {
 	node, err := datadir.Read(cfg.FS, cfg.Dir)
 	switch {
 	case errors.Is(err, fs.ErrNotExist), err == nil && (!node.Ready || node.Leaving):
-		return response{State: stateDone}, nil // the node has no data to resume with, so it joins as a new member
+		return cluster.Response{State: cluster.StateDone}, nil // the node has no data to resume with, so it joins as a new member
 	case err != nil:
-		return response{}, wrapCorruption(err)
+		return cluster.Response{}, replica.WrapCorruption(err)
 	case node.Diverged:
-		return response{}, explainCorruption(cfg, node, wrapCorruption(errDiverged))
+		return cluster.Response{}, explainCorruption(cfg, node, replica.WrapCorruption(replica.ErrDiverged))
 	}
 	_, err = Verify(uncachedFS{cfg.FS}, cfg.Dir)
-	switch err = wrapCorruption(err); {
+	switch err = replica.WrapCorruption(err); {
 	case err == nil:
 		cfg.Logger.Info("data verified; resuming", "dir", cfg.Dir)
-		return response{State: stateDone}, nil
-	case errors.Is(err, ErrCorrupt) && !isReadError(err):
-		return response{}, explainCorruption(cfg, node, err)
+		return cluster.Response{State: cluster.StateDone}, nil
+	case errors.Is(err, ErrCorrupt) && !replica.IsReadError(err):
+		return cluster.Response{}, explainCorruption(cfg, node, err)
 	case cfg.Now().Sub(since) < readErrorGrace:
 		return unreadableResponse(err), nil
 	}
@@ -52,6 +54,6 @@ func tryResume(ctx context.Context, cfg *Config, since time.Time) (response, err
 	return tryRepair(ctx, cfg)
 }
 
-func unreadableResponse(err error) response {
-	return pendingResponse(fmt.Sprintf("the node resumes once it can read all its files: %v", err))
+func unreadableResponse(err error) cluster.Response {
+	return cluster.PendingResponse(fmt.Sprintf("the node resumes once it can read all its files: %v", err))
 }

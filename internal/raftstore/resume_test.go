@@ -93,7 +93,7 @@ func TestUnsafeResume(t *testing.T) {
 	t.Parallel()
 	lostEntries := &wal.CorruptionError{File: "segment", Reason: "file is truncated"}
 	for name, problem := range map[string]func(*testing.T, *Store){
-		"stopped for lost entries":  func(_ *testing.T, s *Store) { s.lifecycle.fail(lostEntries) },
+		"stopped for lost entries":  func(_ *testing.T, s *Store) { s.lifecycle.Fail(lostEntries) },
 		"running with lost entries": func(_ *testing.T, s *Store) { s.repair.report(lostEntries) },
 		"disputed checksum":         func(_ *testing.T, s *Store) { s.admission.status.diverged.Store(true) },
 		"divergence": func(t *testing.T, s *Store) {
@@ -111,7 +111,7 @@ func TestUnsafeResume(t *testing.T) {
 			cfg.Deterministic = true
 			s := open(t, cfg)
 			problem(t, s)
-			s.lifecycle.fail(errUnreadableLog)
+			s.lifecycle.Fail(errUnreadableLog)
 			s.Close()
 			err := s.Err()
 			if errors.Is(err, ErrRepairable) {

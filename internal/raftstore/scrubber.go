@@ -11,6 +11,7 @@ import (
 	"github.com/quipudb/quipu/internal/background"
 	"github.com/quipudb/quipu/internal/ledger"
 	"github.com/quipudb/quipu/internal/ledger/pebblekv"
+	"github.com/quipudb/quipu/internal/raftstore/replica"
 	"github.com/quipudb/quipu/internal/raftstore/wal"
 )
 
@@ -29,8 +30,8 @@ const (
 // rarely read data could accumulate on several nodes before any of them is repaired. A round checks NODE,
 // Pebble's manifest, each sstable and each log segment. The next one starts Config.ScrubInterval later.
 type scrubber struct {
-	env
-	replica *replica
+	replica.Env
+	replica *replica.Replica
 	repair  *repairRequester
 
 	task   atomic.Pointer[background.Task] // nil until start
@@ -44,7 +45,7 @@ type scrubber struct {
 }
 
 func (s *scrubber) start() {
-	task := s.cfg.Background.Start("scrubber", min(s.cfg.ScrubInterval, firstScrubDelay), s.step)
+	task := s.Config.Background.Start("scrubber", min(s.Config.ScrubInterval, firstScrubDelay), s.step)
 	s.task.Store(&task)
 }
 
@@ -88,20 +89,20 @@ func (s *scrubber) beginRound(l *ledger.DiskLedger) error {
 	if repaired, err := s.replica.Dir().Scrub(); err != nil {
 		return err
 	} else if repaired {
-		s.logger.Warn("rewrote a damaged copy of NODE", "dir", s.cfg.Dir)
+		s.Logger.Warn("rewrote a damaged copy of NODE", "dir", s.Config.Dir)
 	}
-	path := s.cfg.FS.PathJoin(s.cfg.Dir, outgoingPrefix+"scrub")
-	defer s.cfg.FS.RemoveAll(path)
+	path := s.Config.FS.PathJoin(s.Config.Dir, replica.OutgoingPrefix+"scrub")
+	defer s.Config.FS.RemoveAll(path)
 	index, _, err := l.Snapshot(path)
 	if err != nil {
 		return err
 	}
-	names, err := snapshotTables(s.cfg.FS, path, index)
+	names, err := replica.SnapshotTables(s.Config.FS, path, index)
 	if err != nil {
 		return err
 	}
 	for _, name := range names {
-		s.tables = append(s.tables, s.cfg.FS.PathJoin(s.replica.Dir().State(), name))
+		s.tables = append(s.tables, s.Config.FS.PathJoin(s.replica.Dir().State(), name))
 	}
 	s.running = true
 	return nil
@@ -109,7 +110,7 @@ func (s *scrubber) beginRound(l *ledger.DiskLedger) error {
 
 // checkNextFile checks one file and returns its size, or reports that the round is done.
 func (s *scrubber) checkNextFile() (bytes int64, done bool, err error) {
-	disk := uncachedFS{s.cfg.FS}
+	disk := uncachedFS{s.Config.FS}
 	if len(s.tables) > 0 {
 		bytes, err = pebblekv.VerifyTable(disk, s.tables[0])
 		s.tables = s.tables[1:]
@@ -130,7 +131,7 @@ func (s *scrubber) endRound(err error) time.Duration {
 	switch {
 	case s.repair.report(err):
 	case err != nil:
-		s.logger.Warn("scrub failed", "error", err)
+		s.Logger.Warn("scrub failed", "error", err)
 	case s.recheck:
 		s.repair.stopToResume()
 	default:
@@ -139,7 +140,7 @@ func (s *scrubber) endRound(err error) time.Duration {
 	if s.repair.corrupt() {
 		return rescrubInterval
 	}
-	return s.cfg.ScrubInterval
+	return s.Config.ScrubInterval
 }
 
 // uncachedFS evicts each file that it opens from the page cache, which would hide corruption of the disk.

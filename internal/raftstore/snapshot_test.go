@@ -13,6 +13,8 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
 
 	"github.com/quipudb/quipu/clients/go/quipu"
+	"github.com/quipudb/quipu/internal/raftstore/health"
+	"github.com/quipudb/quipu/internal/raftstore/replica/replicatest"
 	"github.com/quipudb/quipu/internal/raftstore/wal"
 	"github.com/quipudb/quipu/internal/testutil/poll"
 )
@@ -33,7 +35,7 @@ func TestFailedSnapshotInstall(t *testing.T) {
 				}
 				return nil
 			})))
-			cfg.Background = noopRunner{}
+			cfg.Background = replicatest.NoopRunner{}
 			var fatalErr error
 			cfg.Fatal = func(err error) { fatalErr = err }
 			s := open(t, cfg)
@@ -89,7 +91,7 @@ func TestSnapshotWaitsForSpace(t *testing.T) {
 			defer leader.stop()
 			learner.stop()
 			writeBacklog(t, leader.pool) // more log than the leader keeps for its peers
-			if err := leader.checkpoints.checkpoint(); err != nil {
+			if err := leader.checkpoints.Checkpoint(); err != nil {
 				t.Fatal(err)
 			}
 
@@ -113,7 +115,7 @@ func TestSnapshotWaitsForSpace(t *testing.T) {
 			learner.restart(t)
 			defer learner.stop()
 
-			poll.Until(t, "the leader to see a full disk", func() bool { return leader.Members()[1].Condition == DiskFull })
+			poll.Until(t, "the leader to see a full disk", func() bool { return leader.Members()[1].Condition == health.DiskFull })
 			if err := learner.Ready(); !errors.Is(err, quipu.ErrDiskFull) {
 				t.Errorf("Ready: got %v, want ErrDiskFull", err)
 			}

@@ -56,7 +56,7 @@ func (s *Store) Stats() Stats {
 	stages := s.pipeline.Stats()
 	ref := s.replica.Acquire()
 	defer ref.Release()
-	node := s.replica.node()
+	node := s.replica.Node()
 	return Stats{
 		Ledger:        ref.Ledger.Stats(),
 		Writes:        stages.Writes,
@@ -64,7 +64,7 @@ func (s *Store) Stats() Stats {
 		LogBytes:      s.checkpoints.BacklogBytes(),
 		LogTime:       ref.Ledger.LogTime(),
 		WriteMethod:   ref.Log.Method(),
-		DiskFull:      s.checkpoints.diskFull(),
+		DiskFull:      s.checkpoints.DiskFull(),
 		Incarnation:   s.cluster.Incarnation.UID().String(),
 		Cluster:       node.Cluster.String(),
 		Member:        s.id,

@@ -10,20 +10,24 @@ import (
 	"go.etcd.io/raft/v3"
 
 	"github.com/quipudb/quipu/internal/ledger"
+	"github.com/quipudb/quipu/internal/raftstore/cluster"
+	"github.com/quipudb/quipu/internal/raftstore/logclock"
+	"github.com/quipudb/quipu/internal/raftstore/pipeline"
+	"github.com/quipudb/quipu/internal/raftstore/replica"
 )
 
 // statusExchange sends and receives the members' periodic status reports. It feeds their clock
 // readings to the clock, and compares their checksums to detect diverged replicas.
 type statusExchange struct {
-	env
-	replica      *replica
-	clock        *clock
-	leader       *leaderState
-	membership   *membership
-	peers        *peerTable
-	freshness    *freshnessTracker
-	router       *router
-	pipeline     *pipeline
+	replica.Env
+	replica      *replica.Replica
+	clock        *logclock.Clock
+	leader       *cluster.Leader
+	membership   *cluster.Membership
+	peers        *cluster.Peers
+	freshness    *pipeline.FreshnessTracker
+	router       *cluster.Router
+	pipeline     *pipeline.Pipeline
 	capacity     *capacitySignal
 	appliedIndex func() uint64
 	fetching     func() bool // reports whether a snapshot is being fetched
@@ -34,10 +38,10 @@ type statusExchange struct {
 
 // broadcast sends this node's status report to all peers.
 func (x *statusExchange) broadcast() {
-	wall, timestamp := x.clock.report()
-	report := statusReport{
+	wall, timestamp := x.clock.Report()
+	report := cluster.StatusReport{
 		WallClock: wall.UnixMilli(), Timestamp: timestamp, Fetching: x.fetching(),
-		IsLeader: x.leader.IsSelf(), Version: ledger.MaxVersion, Build: x.cfg.Build,
+		IsLeader: x.leader.IsSelf(), Version: ledger.MaxVersion, Build: x.Config.Build,
 	}
 	ref := x.replica.Acquire()
 	state := ref.Ledger
@@ -57,27 +61,27 @@ func (x *statusExchange) broadcast() {
 	if err != nil {
 		panic(err) // this type always marshals
 	}
-	for _, id := range x.membership.linkedIDs() {
-		x.cfg.Transport.Send(id, kindStatus, slices.Clone(data))
+	for _, id := range x.membership.LinkedIDs() {
+		x.Config.Transport.Send(id, cluster.KindStatus, slices.Clone(data))
 	}
-	x.router.flush()
+	x.router.Flush()
 }
 
 // receive handles a peer's encoded status report.
 func (x *statusExchange) receive(from uint64, data []byte) {
-	var report statusReport
+	var report cluster.StatusReport
 	if err := json.Unmarshal(data, &report); err != nil {
-		x.logger.Warn("dropping malformed status report", "member", from, "error", err)
+		x.Logger.Warn("dropping malformed status report", "member", from, "error", err)
 		return
 	}
-	committed := max(x.appliedIndex(), x.freshness.commitIndex())
+	committed := max(x.appliedIndex(), x.freshness.CommitIndex())
 	report.Lag = committed - min(committed, report.Applied)
-	x.peers.setReport(from, report)
+	x.peers.SetReport(from, report)
 	if report.IsLeader && from == x.leader.ID() {
 		x.checksumIndex.Store(report.ChecksumIndex)
-		x.freshness.observeCommit(report.Applied, x.leader.Term(), x.cfg.Now())
+		x.freshness.ObserveCommit(report.Applied, x.leader.Term(), x.Config.Now())
 	}
-	x.clock.observePeer(from, time.UnixMilli(report.WallClock), report.Timestamp, from == x.leader.ID())
+	x.clock.ObservePeer(from, time.UnixMilli(report.WallClock), report.Timestamp, from == x.leader.ID())
 	if report.Timestamp == 0 && x.clock.Synced() {
 		x.broadcast() // the peer has just started, and rejects writes until it has this node's clock
 	}
@@ -95,7 +99,7 @@ func (x *statusExchange) receive(from uint64, data []byte) {
 func (x *statusExchange) compareChecksums() {
 	ref := x.replica.Acquire()
 	defer ref.Release()
-	index, voters := x.checksumIndex.Load(), x.membership.voterIDs()
+	index, voters := x.checksumIndex.Load(), x.membership.VoterIDs()
 	localSum, known := ref.Ledger.ChecksumAt(index)
 	if !known {
 		return
@@ -103,10 +107,10 @@ func (x *statusExchange) compareChecksums() {
 	votes, allReported := map[uint64]int{}, true
 	for _, id := range voters {
 		sum := localSum
-		if id != x.id {
-			report, ok := x.peers.report(id)
+		if id != x.ID {
+			report, ok := x.peers.Report(id)
 			if !ok || report.ChecksumIndex != index {
-				allReported = allReported && !x.peers.seenWithin(id, aliveTimeout)
+				allReported = allReported && !x.peers.SeenWithin(id, cluster.AliveTimeout)
 				continue
 			}
 			sum = report.Checksum
@@ -120,12 +124,12 @@ func (x *statusExchange) compareChecksums() {
 		}
 		x.diverged.Store(false)
 		if sum != localSum {
-			x.lifecycle.fail(x.replica.markDiverged(fmt.Sprintf("%d of them agree at entry %d", n, index)))
+			x.Lifecycle.Fail(x.replica.MarkDiverged(fmt.Sprintf("%d of them agree at entry %d", n, index)))
 		}
 		return
 	}
 	if allReported && len(votes) > 1 && !x.diverged.Swap(true) {
-		x.logger.Error("replicas diverged with no majority; rejecting writes", "index", index, "checksums", votes)
+		x.Logger.Error("replicas diverged with no majority; rejecting writes", "index", index, "checksums", votes)
 		x.capacity.notify()
 	}
 }

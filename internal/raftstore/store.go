@@ -6,6 +6,12 @@ import (
 
 	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/ledger"
+	"github.com/quipudb/quipu/internal/raftstore/cluster"
+	"github.com/quipudb/quipu/internal/raftstore/health"
+	"github.com/quipudb/quipu/internal/raftstore/logclock"
+	"github.com/quipudb/quipu/internal/raftstore/pipeline"
+	"github.com/quipudb/quipu/internal/raftstore/replica"
+	"github.com/quipudb/quipu/internal/raftstore/snapshot"
 	"github.com/quipudb/quipu/internal/store"
 )
 
@@ -16,36 +22,36 @@ type Store struct {
 	id  uint64 // this node's raft ID
 
 	// Local state.
-	lifecycle *lifecycle
-	replica   *replica
-	clock     *clock
-	disk      *diskMonitor
+	lifecycle *replica.Lifecycle
+	replica   *replica.Replica
+	clock     *logclock.Clock
+	disk      *health.DiskMonitor
 
 	// Writes and reads.
 	admission *admission
 	capacity  capacitySignal
 	gate      ledger.VersionGate
-	pipeline  *pipeline
-	reads     *readIndex
+	pipeline  *pipeline.Pipeline
+	reads     *pipeline.ReadIndex
 	local     *localReader
 
 	// Cluster.
-	cluster  Components
+	cluster  cluster.Components
 	receiver *receiver
 	admin    *admin
-	prober   *prober
-	health   *healthMonitor
+	prober   *health.Prober
+	health   *health.Monitor
 	repair   *repairRequester
 
 	// Maintenance.
 	ticker      *ticker
-	checkpoints *checkpointer
+	checkpoints *snapshot.Checkpointer
 	sweeper     *sweeper
 	timekeeper  *timekeeper
-	reclaimer   *reclaimer
+	reclaimer   *snapshot.Reclaimer
 	scrubber    *scrubber
-	fetcher     *snapshotFetcher
-	server      *snapshotServer
+	fetcher     *snapshot.Fetcher
+	server      *snapshot.Server
 }
 
 var (
@@ -60,7 +66,7 @@ func (s *Store) Submit(b *store.Batch, done func(*store.Batch)) {
 		done(b)
 		return
 	}
-	s.pipeline.submit(b, done)
+	s.pipeline.Submit(b, done)
 }
 
 // MaxInFlight implements store.Store.
@@ -73,7 +79,7 @@ func (s *Store) OnCapacity(f func()) { s.capacity.callback.Store(&f) }
 // WhenCurrent implements store.Store. It calls done once this node has applied every write that any
 // node acknowledged before the call.
 func (s *Store) WhenCurrent(timeout time.Duration, done func(error)) {
-	s.reads.enqueue(timeout, done)
+	s.reads.Enqueue(timeout, done)
 }
 
 // Resident implements store.Store.
@@ -101,7 +107,7 @@ func (s *Store) TryRead(ops []store.Op, results []store.Result) bool {
 
 // Read implements store.Reader.
 func (s *Store) Read(ctx context.Context, ops []store.Op, results []store.Result) error {
-	if err := s.reads.wait(ctx); err != nil {
+	if err := s.reads.Wait(ctx); err != nil {
 		return err
 	}
 	return s.local.Read(ctx, ops, results)
@@ -109,7 +115,7 @@ func (s *Store) Read(ctx context.Context, ops []store.Op, results []store.Result
 
 // List implements store.Reader.
 func (s *Store) List(ctx context.Context, req store.ListRequest) (store.ListPage, error) {
-	if err := s.reads.wait(ctx); err != nil {
+	if err := s.reads.Wait(ctx); err != nil {
 		return store.ListPage{}, err
 	}
 	return s.local.List(ctx, req)
@@ -117,7 +123,7 @@ func (s *Store) List(ctx context.Context, req store.ListRequest) (store.ListPage
 
 // Size implements store.Reader.
 func (s *Store) Size(ctx context.Context, tenant string) (int64, error) {
-	if err := s.reads.wait(ctx); err != nil {
+	if err := s.reads.Wait(ctx); err != nil {
 		return 0, err
 	}
 	return s.local.Size(ctx, tenant)
@@ -125,7 +131,7 @@ func (s *Store) Size(ctx context.Context, tenant string) (int64, error) {
 
 // Random implements store.Reader.
 func (s *Store) Random(ctx context.Context, tenant string) (name string, ok bool, err error) {
-	if err := s.reads.wait(ctx); err != nil {
+	if err := s.reads.Wait(ctx); err != nil {
 		return "", false, err
 	}
 	return s.local.Random(ctx, tenant)
@@ -150,7 +156,7 @@ func (s *Store) Degraded() bool { return s.health.IsDegraded() }
 func (s *Store) FaultDuration() time.Duration { return s.health.FaultDuration() }
 
 // Err returns the error that made the store fail, or nil if it has not failed.
-func (s *Store) Err() error { return s.lifecycle.err() }
+func (s *Store) Err() error { return s.lifecycle.Err() }
 
 // Members returns the nodes of the cluster, sorted by name.
 func (s *Store) Members() []Member { return s.admin.listMembers() }
@@ -158,13 +164,13 @@ func (s *Store) Members() []Member { return s.admin.listMembers() }
 // Remove permanently removes the named node from the cluster and waits for the change to be applied.
 // It returns ErrRejected if the cluster would lose its quorum.
 func (s *Store) Remove(ctx context.Context, name string) error {
-	return s.admin.executeUntilDone(ctx, command{Action: actionRemove, Name: name})
+	return s.admin.executeUntilDone(ctx, cluster.Command{Action: cluster.ActionRemove, Name: name})
 }
 
 // TransferLeadership makes the named node the leader and waits for it to take over. It returns
 // ErrRejected if the node is dead or not a voter.
 func (s *Store) TransferLeadership(ctx context.Context, name string) error {
-	return s.admin.executeUntilDone(ctx, command{Action: actionTransfer, Name: name})
+	return s.admin.executeUntilDone(ctx, cluster.Command{Action: cluster.ActionTransfer, Name: name})
 }
 
 // Clock compares log time with the wall clocks.
@@ -173,7 +179,7 @@ func (s *Store) Clock() ClockStatus { return s.timekeeper.status() }
 // ResetClock sets log time to the median of the voters' wall clocks, forward or backward, and waits
 // until the change is committed. It is idempotent. It returns ErrRejected if those clocks disagree.
 func (s *Store) ResetClock(ctx context.Context) error {
-	return s.admin.executeUntilDone(ctx, command{Action: actionResetClock})
+	return s.admin.executeUntilDone(ctx, cluster.Command{Action: cluster.ActionResetClock})
 }
 
 // StepDown starts a leadership transfer if this node is the leader. Call it before a shutdown.
@@ -186,28 +192,28 @@ func (s *Store) StepDown() {
 // cluster. Nodes that do not respond in time are ignored. If Restore or Recover created this node from
 // the other cluster's data, it only logs a warning.
 func (s *Store) CheckSplitCluster(ctx context.Context) error {
-	return s.cluster.Discovery.checkSplitCluster(ctx)
+	return s.cluster.Discovery.CheckSplitCluster(ctx)
 }
 
 // Hello implements peer.Handler. It returns the message that identifies this node to a peer.
-func (s *Store) Hello(to uint64) []byte { return s.cluster.Handshake.hello(to) }
+func (s *Store) Hello(to uint64) []byte { return s.cluster.Handshake.Hello(to) }
 
 // HandleHello implements peer.Handler. It validates a peer's hello and returns the peer's raft ID.
 func (s *Store) HandleHello(data []byte) (from uint64, err error) {
-	return s.cluster.Handshake.validate(data)
+	return s.cluster.Handshake.Validate(data)
 }
 
 // HelloRejected implements peer.Handler. It handles a peer's rejection of this node's hello.
 func (s *Store) HelloRejected(to uint64, reason string) {
-	s.cluster.Handshake.handleRejection(to, reason)
+	s.cluster.Handshake.HandleRejection(to, reason)
 }
 
 // ConnectionChanged implements peer.Handler. It starts an early election if the leader has disconnected.
 func (s *Store) ConnectionChanged(from uint64, connected bool) {
 	if !connected {
-		s.prober.disconnected(from)
+		s.prober.Disconnected(from)
 	}
-	s.cluster.Failover.connectionChanged(from, connected)
+	s.cluster.Failover.ConnectionChanged(from, connected)
 }
 
 // Receive implements peer.Handler. It handles a message from a peer.

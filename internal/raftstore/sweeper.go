@@ -9,6 +9,10 @@ import (
 	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/background"
 	"github.com/quipudb/quipu/internal/ledger"
+	"github.com/quipudb/quipu/internal/raftstore/cluster"
+	"github.com/quipudb/quipu/internal/raftstore/logclock"
+	"github.com/quipudb/quipu/internal/raftstore/replica"
+	"github.com/quipudb/quipu/internal/raftstore/snapshot"
 	"github.com/quipudb/quipu/internal/store"
 )
 
@@ -19,12 +23,12 @@ const minSweepDelay = 10 * time.Millisecond
 // sweeper runs on the leader and submits batches that remove expired counters and item sets. These
 // batches also advance log time, so expiry takes effect even if no client writes.
 type sweeper struct {
-	env
-	replica     *replica
-	clock       *clock
-	leader      *leaderState
+	replica.Env
+	replica     *replica.Replica
+	clock       *logclock.Clock
+	leader      *cluster.Leader
 	admission   *admission
-	checkpoints *checkpointer
+	checkpoints *snapshot.Checkpointer
 	submit      func(*store.Batch, func(*store.Batch))
 
 	task background.Task
@@ -38,7 +42,7 @@ type sweeper struct {
 }
 
 func (s *sweeper) start() {
-	s.task = s.cfg.Background.Start("sweeper", minSweepDelay, s.step)
+	s.task = s.Config.Background.Start("sweeper", minSweepDelay, s.step)
 }
 
 func (s *sweeper) wake() { s.task.Wake() }
@@ -85,7 +89,7 @@ func (s *sweeper) step() time.Duration {
 }
 
 // logTime returns the log time that a new entry would have.
-func (s *sweeper) logTime(l *ledger.DiskLedger) int64 { return s.clock.timestamp() - l.Rewind() }
+func (s *sweeper) logTime(l *ledger.DiskLedger) int64 { return s.clock.Timestamp() - l.Rewind() }
 
 // loadExpired returns operations that remove expired names, and loads those names into memory. It
 // returns nil if writes are being rejected or paused, or after a read error, which it logs.
@@ -94,7 +98,7 @@ func (s *sweeper) loadExpired(l *ledger.DiskLedger) []store.Op {
 	if expiry, ok := l.NextExpiry(); !ok || expiry > now {
 		return nil
 	}
-	if s.admission.check() != quipu.CodeOK || s.checkpoints.backlogged() {
+	if s.admission.check() != quipu.CodeOK || s.checkpoints.Backlogged() {
 		return nil
 	}
 	ctx := context.Background()
@@ -103,7 +107,7 @@ func (s *sweeper) loadExpired(l *ledger.DiskLedger) []store.Op {
 		err = l.Load(ctx, ops)
 	}
 	if err != nil {
-		s.logger.Error("cannot read expired names", "error", err)
+		s.Logger.Error("cannot read expired names", "error", err)
 		return nil
 	}
 	return ops
@@ -113,7 +117,7 @@ func (s *sweeper) sweep(ops []store.Op) {
 	s.inFlight.Store(true)
 	s.submit(ledger.SweepBatch(ops), func(b *store.Batch) {
 		if b.Code != quipu.CodeOK {
-			s.logger.Debug("expiry sweep failed; will retry", "names", b.Ops, "code", b.Code.String())
+			s.Logger.Debug("expiry sweep failed; will retry", "names", b.Ops, "code", b.Code.String())
 		}
 		s.lastFailed.Store(b.Code != quipu.CodeOK)
 		s.inFlight.Store(false)

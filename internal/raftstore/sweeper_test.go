@@ -8,6 +8,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/quipudb/quipu/clients/go/quipu"
+	"github.com/quipudb/quipu/internal/raftstore/replica/replicatest"
 	"github.com/quipudb/quipu/internal/store"
 	"github.com/quipudb/quipu/internal/testutil/poll"
 )
@@ -31,7 +32,7 @@ func TestRejectedSweepBacksOff(t *testing.T) {
 	var elapsed atomic.Int64
 	free.Store(1 << 30)
 	cfg := testConfig(freeSpaceFS{vfs.NewMem(), &free, &queries})
-	cfg.Background, cfg.Deterministic = noopRunner{}, true
+	cfg.Background, cfg.Deterministic = replicatest.NoopRunner{}, true
 	start := time.Now()
 	cfg.Now = func() time.Time { return start.Add(time.Duration(elapsed.Load())) }
 	s := open(t, cfg)

@@ -4,10 +4,13 @@ import (
 	"time"
 
 	"github.com/quipudb/quipu/internal/background"
+	"github.com/quipudb/quipu/internal/raftstore/cluster"
+	"github.com/quipudb/quipu/internal/raftstore/pipeline"
+	"github.com/quipudb/quipu/internal/raftstore/replica"
 )
 
 // Intervals of the periodic work, in ticks. An idle node wakes up only every few ticks (see
-// tickSchedule), so it may run this work a few ticks late.
+// cluster.TickSchedule), so it may run this work a few ticks late.
 const (
 	statusTicks    = 20 // status reports and requests for a repair
 	reconcileTicks = 10 // membership reconciliation, on the leader
@@ -17,16 +20,16 @@ const (
 // ticker is the task that triggers all time-based cluster work: raft ticks, resends, timeouts, status
 // reports and membership reconciliation. It runs only on nodes that have a transport.
 type ticker struct {
-	env
-	schedule    *tickSchedule
-	incarnation *incarnation
-	leader      *leaderState
-	membership  *membership
-	router      *router
-	pipeline    *pipeline
+	replica.Env
+	schedule    *cluster.TickSchedule
+	incarnation *cluster.Incarnation
+	leader      *cluster.Leader
+	membership  *cluster.Membership
+	router      *cluster.Router
+	pipeline    *pipeline.Pipeline
 	status      *statusExchange
 	sweeper     *sweeper
-	discovery   *discovery
+	discovery   *cluster.Discovery
 	reconciler  *reconciler
 	repair      *repairRequester
 
@@ -34,45 +37,45 @@ type ticker struct {
 }
 
 func (t *ticker) start() {
-	t.saveTask = t.cfg.Background.Start("save node", background.Never, t.save)
-	t.schedule.start(t.step)
+	t.saveTask = t.Config.Background.Start("save node", background.Never, t.save)
+	t.schedule.Start(t.step)
 }
 
 func (t *ticker) save() time.Duration {
-	if err := t.incarnation.confirm(); err != nil {
-		t.lifecycle.fail(err)
+	if err := t.incarnation.Confirm(); err != nil {
+		t.Lifecycle.Fail(err)
 	}
-	t.membership.savePeerAddrs()
-	t.router.flush()
+	t.membership.SavePeerAddrs()
+	t.router.Flush()
 	t.pipeline.Drive()
 	return background.Never
 }
 
 // saved reports whether NODE is up to date.
 func (t *ticker) saved() bool {
-	return t.incarnation.confirmed() && t.membership.Saved()
+	return t.incarnation.Confirmed() && t.membership.Saved()
 }
 
 // step does the work for the ticks that have elapsed, and returns the delay until the next step.
 func (t *ticker) step() time.Duration {
-	if t.lifecycle.err() != nil {
+	if t.Lifecycle.Err() != nil {
 		return background.Never
 	}
 	// Connect here rather than in Open. The transport gets its hello message from the store, so Open's
 	// caller must first register the store as the transport's handler.
-	t.membership.startConnecting()
-	now := t.cfg.Now()
-	elapsedTicks := t.schedule.advance(now, t.cfg.TickInterval)
+	t.membership.StartConnecting()
+	now := t.Config.Now()
+	elapsedTicks := t.schedule.Advance(now, t.Config.TickInterval)
 	if elapsedTicks == 0 { // woken before the next tick was due
-		return t.schedule.scheduleAfter(1, now, t.cfg.TickInterval)
+		return t.schedule.ScheduleAfter(1, now, t.Config.TickInterval)
 	}
 	// A follower may pass fewer ticks to raft than have elapsed, to avoid a needless election.
-	t.pipeline.Tick(t.schedule.raftTicks(elapsedTicks, now), now)
+	t.pipeline.Tick(t.schedule.RaftTicks(elapsedTicks, now), now)
 
 	// Finish registering the incarnation: resend its begin entry until that is applied, then save the
 	// entry's index in the data directory.
 	if !t.incarnation.Active() {
-		t.incarnation.propose()
+		t.incarnation.Propose()
 	}
 	if !t.saved() {
 		t.saveTask.Wake()
@@ -81,23 +84,23 @@ func (t *ticker) step() time.Duration {
 	t.pipeline.Retry()
 
 	// Run the periodic work that is due.
-	newLeader := t.schedule.takeStatusRequest()
-	if newLeader || t.schedule.due(elapsedTicks, statusTicks) {
+	newLeader := t.schedule.TakeStatusRequest()
+	if newLeader || t.schedule.Due(elapsedTicks, statusTicks) {
 		t.status.broadcast()
 		t.repair.wakeIfCorrupt()
 	}
 	if newLeader {
 		t.sweeper.wake()
 	}
-	if t.leader.ID() == 0 && t.schedule.due(elapsedTicks, discoveryTicks) {
-		t.discovery.wake()
+	if t.leader.ID() == 0 && t.schedule.Due(elapsedTicks, discoveryTicks) {
+		t.discovery.Wake()
 	}
-	if t.schedule.due(elapsedTicks, reconcileTicks) && t.leader.IsSelf() {
+	if t.schedule.Due(elapsedTicks, reconcileTicks) && t.leader.IsSelf() {
 		t.reconciler.reconcile()
 	}
-	t.router.flush()
+	t.router.Flush()
 	t.pipeline.Drive()
-	return t.schedule.nextDelay(t.idle())
+	return t.schedule.NextDelay(t.idle())
 }
 
 // idle reports whether there is nothing that the ticker may have to retry or time out.

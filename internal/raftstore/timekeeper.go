@@ -8,6 +8,10 @@ import (
 
 	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/ledger"
+	"github.com/quipudb/quipu/internal/raftstore/cluster"
+	"github.com/quipudb/quipu/internal/raftstore/logclock"
+	"github.com/quipudb/quipu/internal/raftstore/pipeline"
+	"github.com/quipudb/quipu/internal/raftstore/replica"
 )
 
 // timekeeper is the task that compares log time with the median of the voters' wall clocks. That median
@@ -20,14 +24,14 @@ import (
 //
 // Any other difference is only reported.
 type timekeeper struct {
-	env
-	replica    *replica
-	clock      *clock
-	leader     *leaderState
-	membership *membership
-	reads      *readIndex
-	router     *router
-	schedule   *tickSchedule
+	replica.Env
+	replica    *replica.Replica
+	clock      *logclock.Clock
+	leader     *cluster.Leader
+	membership *cluster.Membership
+	reads      *pipeline.ReadIndex
+	router     *cluster.Router
+	schedule   *cluster.TickSchedule
 	wakeSweep  func()
 
 	// Owned by the task.
@@ -48,7 +52,7 @@ const (
 
 // clockState is the timekeeper's view of the clocks.
 type clockState struct {
-	clockReading
+	logclock.Reading
 	// offset is the median of the known wall clocks minus log time.
 	offset time.Duration
 	// majority and complete report whether the clocks of most voters, and of all voters, are known.
@@ -59,7 +63,7 @@ type clockState struct {
 	sweepLag      time.Duration
 }
 
-func (s *clockState) logTime() time.Time { return s.value.Add(-s.rewind) }
+func (s *clockState) logTime() time.Time { return s.Value.Add(-s.rewind) }
 
 func (k *timekeeper) state() clockState {
 	var s clockState
@@ -69,13 +73,13 @@ func (k *timekeeper) state() clockState {
 	expiry, expiring := l.NextExpiry()
 	ref.Release()
 
-	k.clock.advanceTo(time.UnixMilli(s.lastTimestamp))
-	voters := k.membership.voterIDs()
-	s.clockReading = k.clock.read(k.id, voters, s.rewind)
-	s.majority, s.complete = len(s.voters) > len(voters)/2, len(s.voters) == len(voters)
-	s.offset = s.local
-	if len(s.voters) > 0 {
-		s.offset = median(s.voters)
+	k.clock.AdvanceTo(time.UnixMilli(s.lastTimestamp))
+	voters := k.membership.VoterIDs()
+	s.Reading = k.clock.Read(k.ID, voters, s.rewind)
+	s.majority, s.complete = len(s.Voters) > len(voters)/2, len(s.Voters) == len(voters)
+	s.offset = s.Local
+	if len(s.Voters) > 0 {
+		s.offset = logclock.Median(s.Voters)
 	}
 	if expiring && expiry < s.logTime().UnixMilli() {
 		s.sweepLag = s.logTime().Sub(time.UnixMilli(expiry))
@@ -84,29 +88,29 @@ func (k *timekeeper) state() clockState {
 }
 
 // start runs the first step at once, which synchronizes the clock of a sole voter.
-func (k *timekeeper) start() { k.cfg.Background.Start("timekeeper", k.step(), k.step) }
+func (k *timekeeper) start() { k.Config.Background.Start("timekeeper", k.step(), k.step) }
 
 func (k *timekeeper) step() time.Duration {
 	leading := k.leading()
 	s := k.state()
-	if !s.synced && leading && k.canMeasureDowntime(&s) && k.problem(&s) != downtimeUnconfirmed {
+	if !s.Synced && leading && k.canMeasureDowntime(&s) && k.problem(&s) != downtimeUnconfirmed {
 		if s.lastTimestamp != 0 && s.offset > 0 {
-			k.logger.Info("log time resumed", "downtime", s.offset.Round(time.Millisecond))
+			k.Logger.Info("log time resumed", "downtime", s.offset.Round(time.Millisecond))
 		}
 		k.advance(&s)
 		s = k.state()
 	}
 	if leading && k.slept(&s) && k.canMeasureDowntime(&s) {
-		k.logger.Info("log time advanced to the wall clock", "step", s.offset.Round(time.Millisecond))
+		k.Logger.Info("log time advanced to the wall clock", "step", s.offset.Round(time.Millisecond))
 		k.advance(&s)
 		s = k.state()
 	}
 	k.log(&s)
-	if !s.synced {
-		return k.cfg.TickInterval
+	if !s.Synced {
+		return k.Config.TickInterval
 	}
 	if s.majority && s.offset.Abs() <= maxCorrection {
-		k.clock.slew(s.offset)
+		k.clock.Slew(s.offset)
 	}
 	if s.sweepLag > 0 {
 		k.wakeSweep() // the sweeper's timer does not notice a jump of the clock
@@ -116,58 +120,58 @@ func (k *timekeeper) step() time.Duration {
 
 // leading reports whether this node is the leader and has applied the entries of all earlier leaders.
 func (k *timekeeper) leading() bool {
-	_, appliedTerm := k.reads.applied()
+	_, appliedTerm := k.reads.Applied()
 	return k.leader.IsSelf() && appliedTerm >= k.leader.Term()
 }
 
 // canMeasureDowntime reports whether the leader has waited long enough for the other voters. One that
 // has kept running would synchronize the clock, and any other could outvote a wrong clock.
 func (k *timekeeper) canMeasureDowntime(s *clockState) bool {
-	return s.complete || s.majority && k.cfg.Now().Sub(k.leader.ChangedAt()) >= aliveTimeout
+	return s.complete || s.majority && k.Config.Now().Sub(k.leader.ChangedAt()) >= cluster.AliveTimeout
 }
 
 // slept reports whether the gap between log time and the wall clocks counts as time that the machine slept.
 // A virtual machine's uptime stops while its host sleeps, so only the wall clock shows that time has passed.
 func (k *timekeeper) slept(s *clockState) bool {
-	return k.cfg.TrustWallClock && s.offset > maxCorrection && s.offset <= k.cfg.MaxDowntime
+	return k.Config.TrustWallClock && s.offset > maxCorrection && s.offset <= k.Config.MaxDowntime
 }
 
 // advance moves the leader's clock forward to the wall clocks, and notifies the followers.
 func (k *timekeeper) advance(s *clockState) {
-	k.clock.syncTo(s.value.Add(s.offset), s.uptime)
-	k.schedule.requestStatus()
+	k.clock.SyncTo(s.Value.Add(s.offset), s.Uptime)
+	k.schedule.RequestStatus()
 }
 
 // reset runs on the leader and sets log time to the wall clocks. Like other commands, it is repeated
 // until it is done. A repeated rewind has no further effect, because the entry holds the total.
-func (k *timekeeper) reset() response {
+func (k *timekeeper) reset() cluster.Response {
 	leading := k.leading()
 	s := k.state()
-	if !leading || !s.majority || !s.synced && k.problem(&s) != downtimeUnconfirmed {
-		return pendingResponse("waiting for the other voters")
+	if !leading || !s.majority || !s.Synced && k.problem(&s) != downtimeUnconfirmed {
+		return cluster.PendingResponse("waiting for the other voters")
 	}
-	if spread := slices.Max(s.voters) - slices.Min(s.voters); spread > maxCorrection || spread < 0 /* overflow */ {
-		return rejectedResponse("the voters' wall clocks differ by more than %v; correct them first", maxCorrection)
+	if spread := slices.Max(s.Voters) - slices.Min(s.Voters); spread > maxCorrection || spread < 0 /* overflow */ {
+		return cluster.RejectedResponse("the voters' wall clocks differ by more than %v; correct them first", maxCorrection)
 	}
 	e := ledger.Entry{Type: ledger.EntryTime}
 	switch {
 	case s.offset < -resetTolerance:
 		if s.sweepLag > maxSweepLag {
-			return pendingResponse("waiting for expired counters to be removed")
+			return cluster.PendingResponse("waiting for expired counters to be removed")
 		}
 		e = ledger.Entry{Type: ledger.EntryRewind, Rewind: (s.rewind - s.offset).Milliseconds()}
-	case s.offset > resetTolerance || !s.synced:
+	case s.offset > resetTolerance || !s.Synced:
 		k.advance(&s)
-	case s.value.Sub(time.UnixMilli(s.lastTimestamp)) <= maxCorrection: // the log has recorded the time
-		return response{State: stateDone}
+	case s.Value.Sub(time.UnixMilli(s.lastTimestamp)) <= maxCorrection: // the log has recorded the time
+		return cluster.Response{State: cluster.StateDone}
 	}
 	if s.offset.Abs() > resetTolerance {
-		k.logger.Warn("resetting log time", "from", s.logTime().UTC(), "to", s.logTime().Add(s.offset).UTC())
+		k.Logger.Warn("resetting log time", "from", s.logTime().UTC(), "to", s.logTime().Add(s.offset).UTC())
 	}
-	k.clock.slew(0)
-	e.Timestamp = k.clock.timestamp()
-	k.router.proposeIdempotent(ledger.AppendEntry(nil, &e))
-	return pendingResponse("log time is being reset")
+	k.clock.Slew(0)
+	e.Timestamp = k.clock.Timestamp()
+	k.router.ProposeIdempotent(ledger.AppendEntry(nil, &e))
+	return cluster.PendingResponse("log time is being reset")
 }
 
 // clockProblem is a condition that needs an operator. Its value is the log message.
@@ -182,13 +186,13 @@ const (
 
 func (k *timekeeper) problem(s *clockState) clockProblem {
 	switch {
-	case !s.synced && s.majority && s.lastTimestamp != 0 && s.offset > k.cfg.MaxDowntime:
+	case !s.Synced && s.majority && s.lastTimestamp != 0 && s.offset > k.Config.MaxDowntime:
 		return downtimeUnconfirmed
-	case !s.synced:
+	case !s.Synced:
 		return noClockProblem
 	case s.offset.Abs() > maxCorrection:
 		return logTimeDiffers
-	case s.local.Abs() > maxCorrection:
+	case s.Local.Abs() > maxCorrection:
 		return localClockDiffers
 	}
 	return noClockProblem
@@ -206,30 +210,30 @@ func (k *timekeeper) warning(s *clockState) string {
 	case downtimeUnconfirmed:
 		return fmt.Sprintf("the wall clock is %s log time, which exceeds --max-downtime (%v); "+
 			"correct the clock if it is wrong; run quipu clock reset if the nodes were down that long, or you restored a backup; "+
-			"otherwise they have started on an old copy of their data", relation(s.offset), k.cfg.MaxDowntime)
+			"otherwise they have started on an old copy of their data", relation(s.offset), k.Config.MaxDowntime)
 	case logTimeDiffers:
 		return fmt.Sprintf("the wall clock is %s log time; correct the clock or, if it is right, run quipu clock reset",
 			relation(s.offset))
 	case localClockDiffers:
-		return fmt.Sprintf("this node's wall clock is %s the other nodes' clocks; correct it", relation(s.local))
+		return fmt.Sprintf("this node's wall clock is %s the other nodes' clocks; correct it", relation(s.Local))
 	}
 	return ""
 }
 
 // log reports new steps of the wall clock and changes of the problem.
 func (k *timekeeper) log(s *clockState) {
-	if s.steps != k.loggedSteps {
-		k.loggedSteps = s.steps
-		k.logger.Warn("wall clock stepped", "step", s.lastStep.Round(time.Millisecond))
+	if s.Steps != k.loggedSteps {
+		k.loggedSteps = s.Steps
+		k.Logger.Warn("wall clock stepped", "step", s.LastStep.Round(time.Millisecond))
 	}
 	switch problem := k.problem(s); problem {
 	case k.logged:
 	case noClockProblem:
 		k.logged = problem
-		k.logger.Info("log time agrees with the wall clock")
+		k.Logger.Info("log time agrees with the wall clock")
 	default:
 		k.logged = problem
-		k.logger.Warn(string(problem), "log_time", s.logTime().UTC(), "detail", k.warning(s))
+		k.Logger.Warn(string(problem), "log_time", s.logTime().UTC(), "detail", k.warning(s))
 	}
 }
 
@@ -273,5 +277,5 @@ type ClockStatus struct {
 func (k *timekeeper) status() ClockStatus {
 	s := k.state()
 	t := s.logTime()
-	return ClockStatus{LogTime: t, WallTime: t.Add(s.offset), LocalTime: t.Add(s.local), Steps: s.steps, Warning: k.warning(&s)}
+	return ClockStatus{LogTime: t, WallTime: t.Add(s.offset), LocalTime: t.Add(s.Local), Steps: s.Steps, Warning: k.warning(&s)}
 }

@@ -1,0 +1,188 @@
+package cluster
+
+import (
+	"errors"
+	"fmt"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/quipudb/quipu/internal/ledger"
+	"github.com/quipudb/quipu/internal/raftstore/datadir"
+	"github.com/quipudb/quipu/internal/raftstore/logclock"
+	"github.com/quipudb/quipu/internal/raftstore/replica"
+	"github.com/quipudb/quipu/internal/store"
+)
+
+var (
+	// ErrStaleDataDir indicates that the cluster has seen a newer state of this node than its data
+	// directory holds. The node must not take part in the cluster until it is rebuilt.
+	ErrStaleDataDir = errors.New("data directory is a copy or was rolled back")
+	// ErrRemoved indicates that the node is no longer a member of its cluster.
+	ErrRemoved = errors.New("this node was removed from the cluster")
+)
+
+// Incarnation registers this run of the node with the cluster, in three steps:
+//
+//  1. Begin stores a new incarnation ID in the data directory.
+//  2. Propose sends a begin entry with that ID until this node has applied it. The node then accepts
+//     writes.
+//  3. Confirm stores the entry's index in the data directory.
+//
+// Because the directory learns the ID before the log does, a directory that lacks the log's latest ID
+// must be a stale copy.
+type Incarnation struct {
+	replica.Env
+	replica    *replica.Replica
+	clock      *logclock.Clock
+	leader     *Leader
+	membership *Membership
+	router     *Router
+
+	uid    datadir.ID
+	active atomic.Bool
+
+	mu     sync.Mutex
+	data   []byte // the encoded begin entry; nil once applied
+	sentAt time.Time
+	index  uint64 // index of the applied begin entry; 0 once confirmed
+}
+
+// beginResendDelay is how long the node waits for its begin entry before it proposes it again.
+const beginResendDelay = 500 * time.Millisecond
+
+// UID returns the incarnation's random ID, which is zero before Begin.
+func (inc *Incarnation) UID() datadir.ID { return inc.uid }
+
+// Active reports whether the begin entry has been applied.
+func (inc *Incarnation) Active() bool { return inc.active.Load() }
+
+// Begin records a new incarnation in the data directory and proposes its begin entry.
+func (inc *Incarnation) Begin() error {
+	id, err := inc.replica.Dir().BeginIncarnation()
+	if err != nil {
+		return err
+	}
+	inc.uid = id
+	node := inc.replica.Node()
+	e := ledger.Entry{
+		Type: ledger.EntryBegin, Incarnation: id, Node: inc.Config.NodeName, Timestamp: inc.clock.Timestamp(),
+		Member:            ledger.Member{ID: inc.ID, Peer: inc.Config.PeerAddr, HTTP: inc.Config.HTTPAddr, RESP: inc.Config.RESPAddr},
+		KnownIncarnations: [][16]byte{node.Incarnation},
+	}
+	for _, known := range node.Unconfirmed {
+		e.KnownIncarnations = append(e.KnownIncarnations, known)
+	}
+	inc.data = ledger.AppendEntry(nil, &e)
+	inc.Propose()
+	return nil
+}
+
+// Propose sends the begin entry, unless it has been applied or was sent recently.
+func (inc *Incarnation) Propose() {
+	now := inc.Config.Now()
+	inc.mu.Lock()
+	data := inc.data
+	if data == nil || now.Sub(inc.sentAt) < beginResendDelay {
+		inc.mu.Unlock()
+		return
+	}
+	if inc.leader.ID() != 0 {
+		inc.sentAt = now
+	}
+	inc.mu.Unlock()
+	inc.router.ProposeIdempotent(data)
+}
+
+// HandleBeginEntry is called for each applied begin entry that has this node's name. It returns an
+// error if this incarnation has been superseded or rejected.
+func (inc *Incarnation) HandleBeginEntry(l *ledger.DiskLedger, e *ledger.Entry, status store.ApplyStatus) error {
+	isCurrent := inc.uid == datadir.ID(e.Incarnation)
+	switch {
+	case !isCurrent && status == store.Applied && inc.active.Load():
+		return fmt.Errorf("%w: another process has started as node %q; stop one of them", ErrStaleDataDir, e.Node)
+	case !isCurrent || status == store.Duplicate && inc.active.Load():
+		return nil
+	case status == store.Fenced:
+		if _, removed := l.Removed(inc.ID); removed {
+			return ErrRemoved
+		}
+		return fmt.Errorf("%w: the cluster has recorded a later start of node %q; run quipu node rebuild", ErrStaleDataDir, e.Node)
+	}
+	inc.activate(e.Index)
+	return nil
+}
+
+// HandleSnapshot activates the incarnation if a newly installed ledger includes its begin entry.
+// This node will never apply that entry.
+func (inc *Incarnation) HandleSnapshot(l *ledger.DiskLedger) {
+	for _, known := range l.Incarnations() {
+		if known.ID == inc.uid && !known.Ended {
+			inc.activate(known.Index)
+		}
+	}
+}
+
+// activate records that the begin entry was applied at index.
+func (inc *Incarnation) activate(index uint64) {
+	inc.mu.Lock()
+	inc.data, inc.index = nil, index
+	inc.mu.Unlock()
+	inc.active.Store(true)
+}
+
+// Confirmed reports whether all three registration steps are complete.
+func (inc *Incarnation) Confirmed() bool {
+	inc.mu.Lock()
+	defer inc.mu.Unlock()
+	return inc.active.Load() && inc.index == 0
+}
+
+// Confirm stores the index of a newly applied begin entry in the data directory. It then proposes the
+// configured settings and, on a single node, a ledger version upgrade, if they are needed.
+func (inc *Incarnation) Confirm() error {
+	inc.mu.Lock()
+	index := inc.index
+	inc.index = 0
+	inc.mu.Unlock()
+	if index == 0 {
+		return nil
+	}
+	ref := inc.replica.Acquire()
+	defer ref.Release()
+	repairCluster := inc.replica.Node().RepairCluster
+	err := inc.replica.Dir().ConfirmIncarnation(inc.uid, index)
+	if inc.replica.Node().RepairCluster != repairCluster {
+		inc.Logger.Info("repair finished")
+	}
+	if replica.IsNoSpace(err) {
+		// The directory already lists the incarnation as unconfirmed, so it is safe to retry later.
+		inc.mu.Lock()
+		inc.index = max(inc.index, index)
+		inc.mu.Unlock()
+		return nil
+	}
+	if err != nil {
+		return fmt.Errorf("confirm incarnation: %w", err)
+	}
+	if inc.membership.SoleMember() && ref.Ledger.Version() < ledger.MaxVersion {
+		e := ledger.Entry{Type: ledger.EntryVersion, Timestamp: inc.clock.Timestamp(), Version: ledger.MaxVersion}
+		inc.router.ProposeIdempotent(ledger.AppendEntry(nil, &e))
+	}
+	if want := overrideSettings(inc.Config, ref.Ledger.Settings()); ref.Ledger.Settings() != want {
+		e := ledger.Entry{Type: ledger.EntrySettings, Timestamp: inc.clock.Timestamp(), Settings: want}
+		inc.router.ProposeIdempotent(ledger.AppendEntry(nil, &e))
+	}
+	return nil
+}
+
+// overrideSettings returns settings with the configured, nonzero values applied.
+func overrideSettings(c *replica.Config, settings ledger.Settings) ledger.Settings {
+	if c.RequestIDRetention != 0 {
+		settings.RetentionMs = c.RequestIDRetention.Milliseconds()
+	}
+	if c.MaxClockSkew != 0 {
+		settings.MaxClockSkewMs = c.MaxClockSkew.Milliseconds()
+	}
+	return settings
+}

@@ -1,8 +1,0 @@
-//go:build !linux && !darwin
-
-package raftstore
-
-import "time"
-
-// suspendedTime returns 0, so a suspend is treated as a step of the wall clock.
-func suspendedTime() time.Duration { return 0 }
