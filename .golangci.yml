@@ -23,7 +23,7 @@ linters:
     errorlint:
       errorf: false # %v deliberately hides a cause that callers must not match
     lll:
-      line-length: 140
+      line-length: 120
     misspell:
       locale: US
     revive:
@@ -35,6 +35,8 @@ linters:
       checks: [all, -QF*] # QF checks are optional refactorings
   exclusions:
     rules:
+      - linters: [lll]
+        source: '`\w+:".*"`$|[0-9a-f]{100}' # struct tags and hex dumps cannot be wrapped
       - linters: [errcheck]
         path: _test\.go$|test/|testutil/ # tests check the outcome instead
       # Durability depends on Sync, not on Close. A deadline fails only on a closed connection.

@@ -36,7 +36,8 @@ type chart struct{ strings.Builder }
 
 func newChart(height int, title, subtitle string) *chart {
 	c := new(chart)
-	fmt.Fprintf(c, `<svg xmlns="http://www.w3.org/2000/svg" width="%d" height="%d" viewBox="0 0 %[1]d %[2]d">`, chartWidth, height)
+	fmt.Fprintf(c, `<svg xmlns="http://www.w3.org/2000/svg" width="%d" height="%d" viewBox="0 0 %[1]d %[2]d">`,
+		chartWidth, height)
 	fmt.Fprintf(c, "\n<title>%s</title>\n%s\n", html.EscapeString(title), chartStyle)
 	c.rect("paper", 0, 0, chartWidth, height)
 	c.text("title", 20, 30, title)
@@ -71,7 +72,8 @@ var comparisonBars = []struct{ heading, label, class, selector string }{
 // comparisonChart draws the results of the scenarios single and batched side by side.
 func comparisonChart(single, batched string) string {
 	const top, left, panelWidth, longestBar, rowHeight, jobGap = 84, 230, 285, 205, 21, 16
-	c := newChart(365, "Durable, deduplicated writes per second", "One node each. Longer is better. Each panel has its own scale.")
+	c := newChart(365, "Durable, deduplicated writes per second",
+		"One node each. Longer is better. Each panel has its own scale.")
 	for i, panel := range []struct{ title, results string }{{"Single requests", single}, {"Batches of 100", batched}} {
 		var rates []float64
 		for _, bar := range comparisonBars {
@@ -114,7 +116,8 @@ func failoverChart(results string) string {
 	y := func(rate float64) int { return bottom - int(height*rate/ceiling) }
 
 	c := newChart(bottom+40, "Adds per second while the leader is killed",
-		fmt.Sprintf("Three nodes behind HAProxy. The slowest add took %s ms, and each add was counted once.", h.Format(stall)))
+		fmt.Sprintf("Three nodes behind HAProxy. The slowest add took %s ms, and each add was counted once.",
+			h.Format(stall)))
 	for rate := 0.0; rate <= ceiling; rate += step {
 		c.rect("grid", left, y(rate), width, 1)
 		c.text("end", left-8, y(rate)+5, h.Format(rate))

@@ -33,8 +33,10 @@ func generateDocument() (map[string]string, error) {
 		return nil, err
 	}
 	first := results["disk"]
-	blocks := map[string]string{"commit": fmt.Sprintf("All results were recorded at commit `%.8s`, on %s/%s with %s cores.\n",
-		header(first, "commit"), header(first, "goos"), header(first, "goarch"), header(first, "cpus"))}
+	blocks := map[string]string{
+		"commit": fmt.Sprintf("All results were recorded at commit `%.8s`, on %s/%s with %s cores.\n",
+			header(first, "commit"), header(first, "goos"), header(first, "goarch"), header(first, "cpus")),
+	}
 	for name, t := range tables {
 		if blocks[name], err = t.render(results[name]); err != nil {
 			return nil, fmt.Errorf("table %s: %w", name, err)

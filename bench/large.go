@@ -53,7 +53,8 @@ func idSoak(b *h.Build) {
 			metrics = c.Measure(func() h.Result { return load.Until(h.Size(100_000_000)) })
 		})
 		node := c.Nodes[0]
-		metrics["peak-MiB"], metrics["disk-B/op"] = node.PeakMiB(), node.Metric("quipu_state_disk_bytes")/float64(tenant.Applied())
+		metrics["peak-MiB"] = node.PeakMiB()
+		metrics["disk-B/op"] = node.Metric("quipu_state_disk_bytes") / float64(tenant.Applied())
 		if metrics["peak-MiB"] > maxMemoryMiB {
 			h.Fatalf("the node used %.0f MiB of memory, want at most %d", metrics["peak-MiB"], maxMemoryMiB)
 		}

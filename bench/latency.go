@@ -47,8 +47,9 @@ func production(b *h.Build) {
 		b.Case(fmt.Sprintf("protocol=%s/batch=%d/rate=%d", l.protocol, l.batch, l.rate), func() h.Metrics {
 			t := balancer()
 			config := loadgen.Config{
-				Servers: []string{t.HTTP}, Tenant: "default", API: l.protocol, RESPAddr: t.RESP, Token: t.Token, TLS: t.TLS(), RESPTLS: t.TLS(),
-				Rate: l.rate, Connections: 50, BatchSize: l.batch, Counters: 10_000, RequestIDs: true,
+				Servers: []string{t.HTTP}, Tenant: "default", API: l.protocol, RESPAddr: t.RESP,
+				Token: t.Token, TLS: t.TLS(), RESPTLS: t.TLS(), Rate: l.rate, Connections: 50,
+				BatchSize: l.batch, Counters: 10_000, RequestIDs: true,
 				WarmUp: 3 * time.Second, // for the TLS handshakes of the clients and of HAProxy
 			}
 			config.Duration = config.WarmUp + h.Duration(10*time.Second)

@@ -23,14 +23,23 @@ var scenarios = []h.Scenario{
 	{Name: "overload", Summary: "goodput during and after a spike (root)", Rounds: 3, Isolated: true, Define: overload},
 	{Name: "cassandra", Summary: "Cassandra, compared with the embedded store", Rounds: 3, Define: cassandra},
 	{Name: "otlp", Summary: "OTLP, compared with the OpenTelemetry Collector", Rounds: 3, WarmUp: true, Define: otlp},
-	{Name: "busy-month", Summary: "month with 8 million events (not in all)", Rounds: 1, TestOnly: true, Define: busyMonth},
+	{
+		Name: "busy-month", Summary: "month with 8 million events (not in all)", Rounds: 1, TestOnly: true, Define: busyMonth,
+	},
 	{Name: "scaling", Summary: "1 to 8 nodes on Cassandra (root; not in all)", Rounds: 3, TestOnly: true, Define: scaling},
-	{Name: "move", Summary: "a restore from the embedded store into Cassandra (not in all)", Rounds: 1, TestOnly: true, Define: move},
-	{Name: "id-soak", Summary: "a test with 100 million request IDs (not in all)", Rounds: 1, TestOnly: true, Define: idSoak},
+	{
+		Name: "move", Summary: "a restore from the embedded store into Cassandra (not in all)",
+		Rounds: 1, TestOnly: true, Define: move,
+	},
+	{
+		Name: "id-soak", Summary: "a test with 100 million request IDs (not in all)", Rounds: 1,
+		TestOnly: true, Define: idSoak,
+	},
 }
 
 func main() {
-	updateTables := flag.Bool("tables", false, "run nothing, and generate the tables and charts of "+docPath+" from "+h.ResultsDir)
+	updateTables := flag.Bool("tables", false,
+		"run nothing, and generate the tables and charts of "+docPath+" from "+h.ResultsDir)
 	flag.Parse()
 	if *updateTables {
 		h.ChdirToRoot()

@@ -75,7 +75,9 @@ BenchmarkX/load=1/server=a 1 3469 ops/s 9.5 max-ms
 BenchmarkX/load=1/server=b 1 0.12345 ops/s
 BenchmarkX/load=16/server=a 1 5 ops/s 99 max-ms
 `
-	x := table{"Server", []string{"Rate | load=1", "Slowest | load=1 max-ms max"}, []string{"A | server=a", "B | server=b"}}
+	x := table{
+		"Server", []string{"Rate | load=1", "Slowest | load=1 max-ms max"}, []string{"A | server=a", "B | server=b"},
+	}
 	const want = "| Server | Rate | Slowest |\n|---|--:|--:|\n| A | 2,230 | 9.5 |\n| B | 0.123 | |\n"
 	if got, err := x.render(results); got != want || err != nil {
 		t.Errorf("got %q, %v, want %q", got, err, want)

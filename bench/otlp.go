@@ -16,7 +16,8 @@ import (
 	h "github.com/quipudb/quipu/bench/internal/harness"
 )
 
-// otlp compares nodes with an OpenTelemetry Collector that adds up the points in memory (scripts/otelcol/prometheus.yaml).
+// otlp compares nodes with an OpenTelemetry Collector that adds up the points in memory
+// (scripts/otelcol/prometheus.yaml).
 func otlp(b *h.Build) {
 	for _, temporality := range []pmetric.AggregationTemporality{
 		pmetric.AggregationTemporalityDelta, pmetric.AggregationTemporalityCumulative,
@@ -89,7 +90,8 @@ type input struct {
 	totals      [][]int64 // by sender and series
 }
 
-// newInput returns an input whose timestamps start in the past, because a run sends exports faster than a service would.
+// newInput returns an input whose timestamps start in the past, because a run sends exports faster
+// than a service would.
 func newInput(f fleet) *input {
 	start := time.Now().Add(-time.Minute)
 	in := &input{fleet: f, start: start, last: start}
@@ -107,7 +109,8 @@ func (in *input) next(t h.Target) func() h.Result {
 	for range exports {
 		at := in.last.Add(time.Second)
 		for sender := range requests {
-			requests[sender] = append(requests[sender], h.Must(new(pmetric.ProtoMarshaler).MarshalMetrics(in.request(sender, at))))
+			requests[sender] = append(requests[sender],
+				h.Must(new(pmetric.ProtoMarshaler).MarshalMetrics(in.request(sender, at))))
 		}
 		in.last = at
 	}
@@ -151,7 +154,8 @@ func (in *input) request(sender int, at time.Time) pmetric.Metrics {
 		point.SetStartTimestamp(pcommon.NewTimestampFromTime(start))
 		point.SetTimestamp(pcommon.NewTimestampFromTime(at))
 		method, status, route := labelsOf(series)
-		setAttributes(point.Attributes(), "http.request.method", method, "http.response.status_code", status, "http.route", route)
+		setAttributes(point.Attributes(), "http.request.method", method,
+			"http.response.status_code", status, "http.route", route)
 	}
 	return data
 }
@@ -185,7 +189,8 @@ func serviceName(sender int) string { return fmt.Sprint("service-", sender) }
 
 func labelsOf(series int) (method, status, route string) {
 	rest := series / len(methods)
-	return methods[series%len(methods)], statuses[rest%len(statuses)], fmt.Sprintf("/api/v1/resource%d/:id", rest/len(statuses))
+	return methods[series%len(methods)], statuses[rest%len(statuses)], fmt.Sprintf("/api/v1/resource%d/:id",
+		rest/len(statuses))
 }
 
 func setAttributes(attributes pcommon.Map, pairs ...string) {

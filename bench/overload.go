@@ -18,8 +18,8 @@ import (
 	h "github.com/quipudb/quipu/bench/internal/harness"
 )
 
-// overload measures the goodput of three nodes with a CPU quota, during and after a spike of three times their capacity.
-// The quota is small, so that the machine has enough CPU left to generate the spike.
+// overload measures the goodput of three nodes with a CPU quota, during and after a spike of three times
+// their capacity. The quota is small, so that the machine has enough CPU left to generate the spike.
 func overload(b *h.Build) {
 	for _, load := range []struct{ batch, cpuPercent, clients int }{{1, 3, 192}, {200, 15, 48}} {
 		b.Case(fmt.Sprint("batch=", load.batch), func() h.Metrics {
@@ -57,7 +57,9 @@ func measureSpike(app *retryingApp, clients int) h.Metrics {
 	app.offer(capacity/2, period)
 	after := app.offer(capacity/2, period/2)
 	app.pending.Wait()
-	return h.Metrics{"capacity-req/s": capacity, "spike-%": 100 * during / capacity, "after-%": 100 * after / (capacity / 2)}
+	return h.Metrics{
+		"capacity-req/s": capacity, "spike-%": 100 * during / capacity, "after-%": 100 * after / (capacity / 2),
+	}
 }
 
 // retryingApp writes like a typical service. It opens a connection whenever none is idle. It makes

@@ -129,7 +129,8 @@ func (db *postgres) start() {
 	addr := h.Addr()
 	db.Process = h.StartAs(db.user, filepath.Join(db.binDir, "postgres"), "-D", filepath.Join(db.dir, "data"),
 		"-h", "127.0.0.1", "-p", h.Port(addr), "-k", "", "--shared_buffers=512MB", "--work_mem=64MB", "--jit=off")
-	db.DB = h.Must(sql.Open("postgres", fmt.Sprintf("postgres://postgres:%s@%s/postgres?sslmode=disable", db.password, addr)))
+	db.DB = h.Must(sql.Open("postgres",
+		fmt.Sprintf("postgres://postgres:%s@%s/postgres?sslmode=disable", db.password, addr)))
 	db.SetMaxIdleConns(callers) // keeps the connections of a warm-up
 	db.WaitUntil(db.Ping)
 }

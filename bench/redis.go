@@ -133,5 +133,7 @@ func (l incrLoad) run(t h.Target) h.Result {
 		return time.Duration(field(name+"_latency_ms") * float64(time.Millisecond))
 	}
 	elapsed := time.Duration(float64(l.requests) / field("rps") * float64(time.Second))
-	return h.Result{Ops: int64(l.requests), Elapsed: elapsed, P50: latency("p50"), P99: latency("p99"), Max: latency("max")}
+	return h.Result{
+		Ops: int64(l.requests), Elapsed: elapsed, P50: latency("p50"), P99: latency("p99"), Max: latency("max"),
+	}
 }

@@ -22,8 +22,10 @@ type table struct {
 
 // tables holds the tables by the name of their scenario.
 var tables = map[string]table{
-	"disk":    {"Disk", latencyColumns, []string{"Synchronous write of 4 KiB | block=4KiB"}},
-	"single":  {"Writes per second", jobColumns, append(slices.Clone(jobRows), "Consume, one busy quota | job=busy-quota")},
+	"disk": {"Disk", latencyColumns, []string{"Synchronous write of 4 KiB | block=4KiB"}},
+	"single": {
+		"Writes per second", jobColumns, append(slices.Clone(jobRows), "Consume, one busy quota | job=busy-quota"),
+	},
 	"batched": {"Writes per second", jobColumns, jobRows},
 	"shared": {"Calls per second", []string{"Quipu | server=quipu", "Quipu, 3 nodes | server=cluster"}, []string{
 		"Add | job=add", "Event | job=event", "Consume | job=consume",
@@ -60,10 +62,12 @@ var tables = map[string]table{
 	"overload": {"Requests", []string{
 		"Capacity per second | capacity-req/s", "During the spike, % of capacity | spike-%", "Afterward, % of load | after-%",
 	}, []string{"Single adds | batch=1", "Batches of 200 adds | batch=200"}},
-	"cassandra": {"Events per second", []string{"Embedded store | store=embedded", "Cassandra | store=cassandra"}, []string{
-		"Single requests, one tenant | batch=1 tenants=1", "Single requests, 64 tenants | batch=1 tenants=64",
-		"Batches of 100, one tenant | batch=100 tenants=1", "Batches of 100, 64 tenants | batch=100 tenants=64",
-	}},
+	"cassandra": {
+		"Events per second", []string{"Embedded store | store=embedded", "Cassandra | store=cassandra"}, []string{
+			"Single requests, one tenant | batch=1 tenants=1", "Single requests, 64 tenants | batch=1 tenants=64",
+			"Batches of 100, one tenant | batch=100 tenants=1", "Batches of 100, 64 tenants | batch=100 tenants=64",
+		},
+	},
 	"otlp": {"Points per second", []string{"Quipu | server=quipu", "Collector | server=collector"}, []string{
 		"Delta sums | histogram=false temporality=delta",
 		"Cumulative sums | histogram=false temporality=cumulative",
@@ -75,7 +79,8 @@ var tables = map[string]table{
 var (
 	latencyColumns = []string{"p50, ms | p50-ms", "p99, ms | p99-ms", "Maximum, ms | max-ms max"}
 	jobColumns     = []string{
-		"Quipu | server=quipu", "PostgreSQL | server=postgres", "Redis script | server=redis", "Quipu, 3 nodes | server=cluster",
+		"Quipu | server=quipu", "PostgreSQL | server=postgres", "Redis script | server=redis",
+		"Quipu, 3 nodes | server=cluster",
 	}
 	jobRows = []string{"Add | job=add", "Add, Redis protocol | job=add-resp", "Event | job=event", "Consume | job=consume"}
 )

@@ -205,9 +205,11 @@ func (w *agingWorkload) liveNode() (live *server) {
 func (w *agingWorkload) exportMetrics() {
 	n := w.liveNode()
 	for i := range dailySenders {
-		resource := fmt.Sprintf(`"resource": {"attributes": [{"key": "service.instance.id", "value": {"stringValue": "%d/%d"}}]}`, w.day, i)
+		resource := fmt.Sprintf(
+			`"resource": {"attributes": [{"key": "service.instance.id", "value": {"stringValue": "%d/%d"}}]}`, w.day, i)
 		for _, request := range []int{1, 2, 1} {
-			postOTLP(w.t, n, strings.Replace(nthExport(w.noon(w.day), request), `"scopeMetrics"`, resource+`, "scopeMetrics"`, 1))
+			postOTLP(w.t, n,
+				strings.Replace(nthExport(w.noon(w.day), request), `"scopeMetrics"`, resource+`, "scopeMetrics"`, 1))
 		}
 	}
 }

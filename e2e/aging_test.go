@@ -23,8 +23,9 @@ const (
 	settledDay = 135
 )
 
-// TestAging uses every feature of three nodes for a simulated year, with a fault every five days. All counts must be exact.
-// Memory, disk use and the number of names must be no higher in the last quarter than in the first after the retention.
+// TestAging uses every feature of three nodes for a simulated year, with a fault every five days.
+// All counts must be exact. Memory, disk use and the number of names must be no higher in the last
+// quarter than in the first after the retention.
 //
 // Only the clocks are simulated. Background work, such as compaction, has seconds where it would normally have a day.
 func TestAging(t *testing.T) {
@@ -34,7 +35,8 @@ func TestAging(t *testing.T) {
 	w := newAgingWorkload(t, c)
 	backups := backupfile.Dir(t.TempDir())
 	var samples []map[string]int
-	// A node keeps extra log while another lags, up to a fixed limit. The lowest disk use of the last month leaves that out.
+	// A node keeps extra log while another lags, up to a fixed limit. The lowest disk use of the last
+	// month leaves that out.
 	var diskByDay []int
 	for day := range agingDays {
 		w.startDay(day)
@@ -57,7 +59,9 @@ func TestAging(t *testing.T) {
 	const quarter = 13 // samples
 	early, late := samples[settledDay/7:][:quarter], samples[len(samples)-quarter:]
 	// Import positions, erased subjects and the names of deleted tenants are kept, but they are small.
-	for resource, allowedGrowth := range map[string]float64{"names": 1.05, "backup": 1.05, "heap": 1.1, "rss": 1.15, "disk": 1.25} {
+	for resource, allowedGrowth := range map[string]float64{
+		"names": 1.05, "backup": 1.05, "heap": 1.1, "rss": 1.15, "disk": 1.25,
+	} {
 		before, after := level(early, resource), level(late, resource)
 		t.Logf("%s: %d after the retention, %d in the last quarter", resource, before, after)
 		if before == 0 || float64(after) > float64(before)*allowedGrowth {
@@ -70,8 +74,8 @@ func TestAging(t *testing.T) {
 // level returns the highest use of a resource, or the median where the highest says little. A leak raises all samples.
 //
 //   - A heap sample includes the temporary memory of any background work. The peak of memory is checked through "rss".
-//   - A backup shrinks when a month expires, and every 37 days when a hash of event IDs does. Its peak depends on how close
-//     together those days are.
+//   - A backup shrinks when a month expires, and every 37 days when a hash of event IDs does. Its
+//     peak depends on how close together those days are.
 func level(samples []map[string]int, resource string) int {
 	var values []int
 	for _, sample := range samples {
@@ -84,8 +88,8 @@ func level(samples []map[string]int, resource string) int {
 	return values[len(values)-1]
 }
 
-// injectAgingFault starts a fault, and returns the function that ends it. The last node does not restart after the first 100
-// days, so that it shows any leak.
+// injectAgingFault starts a fault, and returns the function that ends it. The last node does not
+// restart after the first 100 days, so that it shows any leak.
 func injectAgingFault(c *cluster, day int) (heal func()) {
 	victims := c.nodes
 	if day >= 100 {

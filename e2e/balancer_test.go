@@ -55,7 +55,8 @@ func (load *openLoopLoad) call(add bool) {
 	req, err := http.NewRequest(http.MethodGet, load.url+"/v1/tenants/default/counters/hits", nil)
 	if add {
 		load.sent.Add(1)
-		req, err = http.NewRequest(http.MethodPost, load.url+"/v1/tenants/default/counters/hits/add", strings.NewReader(`{"delta":1}`))
+		req, err = http.NewRequest(http.MethodPost, load.url+"/v1/tenants/default/counters/hits/add",
+			strings.NewReader(`{"delta":1}`))
 		req.Header.Set("Idempotency-Key", load.ids.Next().String())
 		req.GetBody = nil // disables the transport's automatic retry
 	}
@@ -140,7 +141,8 @@ func TestLoadBalancerFailover(t *testing.T) {
 // nodes. It also checks that the balancer's health checks do not count as requests.
 func TestScanThroughHAProxy(t *testing.T) {
 	l := newLocalCluster(t)
-	l.mustRun("up", "--detach", "--nodes", "3", "--lb", "haproxy", "--http-port", "0", "--resp-port", "0", "--peer-port", "0")
+	l.mustRun("up", "--detach", "--nodes", "3", "--lb", "haproxy", "--http-port", "0",
+		"--resp-port", "0", "--peer-port", "0")
 	l.waitForVoters(3)
 	for node := range 3 {
 		if got := l.requestCount(node); got != 0 {
@@ -149,7 +151,8 @@ func TestScanThroughHAProxy(t *testing.T) {
 	}
 
 	c := redis.NewClient(&redis.Options{
-		Addr: l.status().RESP, PoolSize: 12, PoolFIFO: true, MaxRetries: -1, ReadTimeout: time.Minute, ConnMaxLifetime: time.Second,
+		Addr: l.status().RESP, PoolSize: 12, PoolFIFO: true, MaxRetries: -1, ReadTimeout: time.Minute,
+		ConnMaxLifetime: time.Second,
 	})
 	defer c.Close()
 	keys, members := fillForScan(t, c)

@@ -55,7 +55,8 @@ func openTab(t *testing.T, origin, fragment, expected string) *tab {
 	if expected != "" {
 		b.expected = regexp.MustCompile(expected)
 	}
-	options := append(chromedp.DefaultExecAllocatorOptions[:], chromedp.ExecPath(chromium), chromedp.NoSandbox, chromedp.DisableGPU,
+	options := append(chromedp.DefaultExecAllocatorOptions[:], chromedp.ExecPath(chromium),
+		chromedp.NoSandbox, chromedp.DisableGPU,
 		chromedp.WSURLReadTimeout(waitTimeout), chromedp.Flag("hide-scrollbars", true),
 		chromedp.Flag("no-proxy-server", true), chromedp.Flag("host-resolver-rules", "MAP * ~NOTFOUND, EXCLUDE 127.0.0.1"))
 	ctx, stopBrowser := chromedp.NewExecAllocator(context.Background(), options...)
@@ -80,7 +81,8 @@ func (b *tab) observe(event any) {
 	defer b.mu.Unlock()
 	problem := false
 	switch e := event.(type) {
-	case *runtime.EventConsoleAPICalled, *runtime.EventExceptionThrown, *page.EventJavascriptDialogOpening, *cdpfetch.EventAuthRequired:
+	case *runtime.EventConsoleAPICalled, *runtime.EventExceptionThrown,
+		*page.EventJavascriptDialogOpening, *cdpfetch.EventAuthRequired:
 		problem = true
 	case *log.EventEntryAdded:
 		problem = e.Entry.Level != log.EntryLevelVerbose && !b.expected.MatchString(e.Entry.Text)
@@ -140,7 +142,8 @@ const prelude = `
 
 // eval returns the value of a JavaScript expression: a string as it is, and anything else as JSON.
 func (b *tab) eval(expression string) (string, error) {
-	script := fmt.Sprintf(`(async () => {%s; const v = await (%s); return typeof v === 'string' ? v : JSON.stringify(v) ?? ''})()`,
+	script := fmt.Sprintf(
+		`(async () => {%s; const v = await (%s); return typeof v === 'string' ? v : JSON.stringify(v) ?? ''})()`,
 		prelude, expression)
 	ctx, cancel := context.WithTimeout(b.ctx, waitTimeout)
 	defer cancel()
@@ -167,7 +170,8 @@ func (b *tab) wait(expression, want string) {
 		return err
 	})
 	if err != nil {
-		b.t.Fatalf("%s: %v\nthe page at %s shows:\n%.3000s", expression, err, b.run("location.hash"), b.run("document.body.innerText"))
+		b.t.Fatalf("%s: %v\nthe page at %s shows:\n%.3000s",
+			expression, err, b.run("location.hash"), b.run("document.body.innerText"))
 	}
 }
 

@@ -24,7 +24,9 @@ func startOnCassandra(t *testing.T, cfg cassandra.Config) (*localCluster, *syste
 	db.init(t)
 	// Use a long deadline, so that a slow machine alone does not make operations time out.
 	l := newLocalCluster(t, "QUIPU_DEADLINE=30s")
-	up := []string{"up", "--detach", "--nodes", "3", "--lb", "haproxy", "--http-port", "0", "--resp-port", "0", "--peer-port", "0"}
+	up := []string{
+		"up", "--detach", "--nodes", "3", "--lb", "haproxy", "--http-port", "0", "--resp-port", "0", "--peer-port", "0",
+	}
 	l.mustRun(append(up, db.args...)...)
 	return l, l.startSystemLoad()
 }

@@ -12,7 +12,9 @@ import (
 
 // peerTLSFlags returns a node's peer TLS flags. issuer signs the node's certificate, and trusted is
 // the CA against which the node verifies its peers.
-func peerTLSFlags(t *testing.T, issuer *testcert.Authority, validFor time.Duration, trusted *testcert.Authority) []string {
+func peerTLSFlags(
+	t *testing.T, issuer *testcert.Authority, validFor time.Duration, trusted *testcert.Authority,
+) []string {
 	t.Helper()
 	cert, key := issuer.Issue(t, func(c *x509.Certificate) { c.NotAfter = time.Now().Add(validFor) })
 	var flags []string

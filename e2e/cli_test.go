@@ -71,7 +71,8 @@ func TestCommands(t *testing.T) {
 		Revision uint64
 	}
 	out := s.mustRun("add", "hits", "7", "--json")
-	if json.Unmarshal([]byte(out), &response) != nil || response.Name != "hits" || response.Value != 7 || response.Revision == 0 {
+	if json.Unmarshal([]byte(out), &response) != nil || response.Name != "hits" ||
+		response.Value != 7 || response.Revision == 0 {
 		t.Errorf("add --json: got %s, want name hits, value 7 and a revision", out)
 	}
 }

@@ -25,7 +25,8 @@ func (s *server) adjustableClock() (set func(offset time.Duration)) {
 	path := filepath.Join(s.t.TempDir(), "offset")
 	s.env = []string{"QUIPU_TEST_CLOCK_FILE=" + path}
 	return func(offset time.Duration) {
-		if err := errors.Join(os.WriteFile(path+".new", []byte(offset.String()), 0o644), os.Rename(path+".new", path)); err != nil {
+		err := errors.Join(os.WriteFile(path+".new", []byte(offset.String()), 0o644), os.Rename(path+".new", path))
+		if err != nil {
 			s.t.Fatal(err)
 		}
 	}
@@ -33,7 +34,9 @@ func (s *server) adjustableClock() (set func(offset time.Duration)) {
 
 func (s *server) waitForOutput(text string) {
 	s.t.Helper()
-	poll.Until(s.t, fmt.Sprintf("%s to print %q", s.name, text), func() bool { return strings.Contains(s.out.String(), text) })
+	poll.Until(s.t, fmt.Sprintf("%s to print %q", s.name, text), func() bool {
+		return strings.Contains(s.out.String(), text)
+	})
 }
 
 // addEventually retries an add until it succeeds.
@@ -143,7 +146,9 @@ func TestClockJumpInCluster(t *testing.T) {
 	check := func(leader *server) {
 		t.Helper()
 		c.waitAllReady()
-		waitFor(t, "a leadership transfer", func() error { return leader.call(http.MethodPost, "/v1/nodes/"+leader.name+"/transfer", nil) })
+		waitFor(t, "a leadership transfer", func() error {
+			return leader.call(http.MethodPost, "/v1/nodes/"+leader.name+"/transfer", nil)
+		})
 		leader.addEventually("once", "recent-key")
 		leader.expectValue("daily", 1)
 		leader.addEventually("once", uuid)
@@ -230,7 +235,9 @@ func TestLongDowntime(t *testing.T) {
 		if err := s.add("hits", ""); err == nil || !strings.Contains(err.Error(), "not-ready") {
 			t.Errorf("add: got %v, want not-ready", err)
 		}
-		for _, path := range []string{"/v1/tenants/default/counters/monthly", "/v1/tenants/default/counters", "/items/1/count"} {
+		for _, path := range []string{
+			"/v1/tenants/default/counters/monthly", "/v1/tenants/default/counters", "/items/1/count",
+		} {
 			if err := s.call(http.MethodGet, path, nil); err == nil || !strings.Contains(err.Error(), "--max-downtime") {
 				t.Errorf("GET %s: got %v, want an error about --max-downtime", path, err)
 			}

@@ -172,7 +172,9 @@ func TestCorruptStateOnSingleNode(t *testing.T) {
 // that never had them. The cluster must wait for the only intact copy, and then heal by itself.
 func TestDamagedLogInCluster(t *testing.T) {
 	t.Parallel()
-	for name, damage := range map[string]logDamage{"truncate": truncateInFrame, "flip": flipLogBit, "delete": deleteSegment} {
+	for name, damage := range map[string]logDamage{
+		"truncate": truncateInFrame, "flip": flipLogBit, "delete": deleteSegment,
+	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			c := startLoopbackCluster(t, 3)

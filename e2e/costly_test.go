@@ -12,8 +12,8 @@ import (
 	"github.com/quipudb/quipu/internal/testutil/costly"
 )
 
-// TestCostlyRequests sends the most expensive form of each command and route, and checks that the live heap of every node
-// returns to its baseline. Only the caches may grow.
+// TestCostlyRequests sends the most expensive form of each command and route, and checks that the
+// live heap of every node returns to its baseline. Only the caches may grow.
 func TestCostlyRequests(t *testing.T) {
 	// The slack is the sum of the bounded memory that reports no size. How much of it is in use depends on timing.
 	const (

@@ -15,10 +15,14 @@ import (
 type httpConvention struct{ name, unit, status, route, errorType string }
 
 var (
-	currentOTel       = httpConvention{"http.server.request.duration", "s", "http.response.status_code", "http.route", "error.type"}
-	olderOTel         = httpConvention{"http.server.duration", "ms", "http.status_code", "http.route", "error.type"}
-	olderPython       = httpConvention{"http.server.duration", "ms", "http.status_code", "http.target", "error.type"}
-	mixedOTel         = httpConvention{"http.server.request.duration", "ms", "http.status_code", "http.route", "error.type"}
+	currentOTel = httpConvention{
+		"http.server.request.duration", "s", "http.response.status_code", "http.route", "error.type",
+	}
+	olderOTel   = httpConvention{"http.server.duration", "ms", "http.status_code", "http.route", "error.type"}
+	olderPython = httpConvention{"http.server.duration", "ms", "http.status_code", "http.target", "error.type"}
+	mixedOTel   = httpConvention{
+		"http.server.request.duration", "ms", "http.status_code", "http.route", "error.type",
+	}
 	micrometerOTLP    = httpConvention{"http.server.requests", "milliseconds", "status", "uri", "exception"}
 	micrometerBridged = httpConvention{"http.server.requests", "s", "status", "uri", "exception"}
 	olderRPC          = httpConvention{"rpc.server.duration", "ms", "rpc.grpc.status_code", "rpc.method", "error.type"}
@@ -98,12 +102,15 @@ func testDashboardServices(t *testing.T) {
 	now := time.Now()
 	currentOTel.export(s, now,
 		httpPoint{namespace: "shop", service: "web", host: "a", route: "/cart", status: "200", count: 100, sum: 1},
-		httpPoint{namespace: "shop", service: "web", host: "b", route: "/cart", status: "503", errorType: "503", count: 4, sum: 2},
+		httpPoint{
+			namespace: "shop", service: "web", host: "b", route: "/cart", status: "503", errorType: "503", count: 4, sum: 2,
+		},
 		httpPoint{namespace: "shop", service: "web", host: "b", route: "/pay", errorType: "Timeout", count: 2, sum: 8.986},
 		httpPoint{namespace: "shop", service: "web", host: "b", status: "404", errorType: "NotFound", count: 14, sum: 0.014})
 	waitForRows(b, "#services", "shop/web|120|6|5%|100 ms")
 	followService(b, "shop/web")
-	waitForRows(b, "#routes", "/cart|200|100|10 ms", "/cart|503|4|500 ms", "(no route)|404|14|1 ms", "/pay|Timeout|2|4.49 s")
+	waitForRows(b, "#routes", "/cart|200|100|10 ms", "/cart|503|4|500 ms",
+		"(no route)|404|14|1 ms", "/pay|Timeout|2|4.49 s")
 	waitForRows(b, "#hosts", "a|100|0|0%|10 ms", "b|20|6|30%|550 ms")
 	b.checkLayouts("service")
 
@@ -121,7 +128,8 @@ func testDashboardServices(t *testing.T) {
 	currentOTel.export(s, now, httpPoint{status: "200", count: 1<<53 + 1})
 	b.click("#all-services")
 	b.click("#services .name button")
-	waitForRows(b, "#services", "(no service name)|9,007,199,254,740,993|0|0%|–", "bridge|10|0|0%|200 ms", "dup|8|0|0%|5 ms",
+	waitForRows(b, "#services", "(no service name)|9,007,199,254,740,993|0|0%|–",
+		"bridge|10|0|0%|200 ms", "dup|8|0|0%|5 ms",
 		"mixed|2|2|100%|4 ms", "python|10|10|100%|7 ms", "shop/web|120|6|5%|100 ms", "spring|4|1|25–50%|3 ms")
 	b.wait(`[text('#services .uncertain'), all('#warnings p').length]`, `["spring",1]`)
 	b.wait(`text('#report-range').endsWith('several metrics report them: 8 of the requests')`, "true")
@@ -295,7 +303,8 @@ func checkBuckets(s *server, b *tab) {
 	b.run(`performance.clearResourceTimings(), location.hash = '#counters?tenant=histograms'`)
 	b.wait(`text('#names tbody th')`, `a_bucket{…}|s3_bucket{file="x"}|é?_bucket{…}|é?_bucket||é?_count`)
 	b.wait(`text('#page-summary')`, "3 counters and the buckets of 2 histograms")
-	b.wait(`new Set(performance.getEntriesByType('resource').map(r => r.name).filter(url => url.includes('/histograms/'))).size`, "2")
+	b.wait(`new Set(performance.getEntriesByType('resource').map(r => r.name).filter(url `+
+		`=> url.includes('/histograms/'))).size`, "2")
 	b.click("#names a")
 	b.wait(`text('#names tbody th')`, `a_bucket{le="1"}|a_bucket{le="2"}`)
 }

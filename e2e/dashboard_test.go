@@ -131,7 +131,8 @@ func checkClusterView(t *testing.T, c *cluster, store, storeColumn, n1Restarts s
 	b.wait(`[text('#health'), text('#health-detail'), text('#total-nodes'), rows('#nodes')[2][5]]`,
 		`["Degraded","Node n3 is down.","2 of 3","–"]`)
 	c.nodes[2].start()
-	b.wait(`[text('#health'), ...rows('#nodes').map(row => row[8]), text('#problems')]`, `["Healthy","`+n1Restarts+`","0","1",""]`)
+	b.wait(`[text('#health'), ...rows('#nodes').map(row => row[8]), text('#problems')]`,
+		`["Healthy","`+n1Restarts+`","0","1",""]`)
 	// The lifetime figures of n3 are from before its restart.
 	b.wait(`rows('#nodes').slice(1).map(row => row.slice(9)).map(([requests, errors, latency]) =>
 		[Math.round(4 * number(errors) / number(requests)) / 4, /^[\d.]+ m?s$/.test(latency)])`,
@@ -167,7 +168,8 @@ func testDashboardCounters(t *testing.T) {
 	b.wait(firstAndLast, `[50,"page/99850","99,899"]`)
 	b.run(`getSelection().selectAllChildren($('#names tbody th'))`)
 	s.mustPost("/v1/tenants/large/counters/page%2F99899/add", jsonObject{"delta": 1000})
-	b.wait(`[rows('#names').map(row => Math.sign(number(row[2]))).slice(-2), document.activeElement.id, String(getSelection())]`,
+	b.wait(`[rows('#names').map(row => Math.sign(number(row[2]))).slice(-2), `+
+		`document.activeElement.id, String(getSelection())]`,
 		`[[0,1],"next","page/99850"]`)
 	b.click("#previous")
 	b.wait(firstAndLast, `[50,"page/99800","99,849"]`)
@@ -209,7 +211,8 @@ func runExample(b *tab, selector string) {
 
 // hostileNames are names that the dashboard must show literally, except for the escapes of shownName.
 var hostileNames = []string{
-	"  spaces  ", `"quoted" 'name'`, "%2F?a=b&c#d+", "..", "/", "<img src=x onerror=alert(1)>", "</td><script>alert(1)</script>",
+	"  spaces  ", `"quoted" 'name'`, "%2F?a=b&c#d+", "..", "/", "<img src=x onerror=alert(1)>",
+	"</td><script>alert(1)</script>",
 	strings.Repeat("W", 400), "__proto__", "a/../b", "constructor", "invoice\u202egpj.exe", "שלום 123",
 }
 
@@ -275,7 +278,8 @@ func testDashboardSignIn(t *testing.T) {
 		b.run(`$('#secret').value = ` + toJSON(secret))
 		b.press(kb.Enter)
 	}
-	const signedOut = `[text('#sign-in-error'), text('nav a'), sessionStorage.length, /orders|salaries/.test($('main').innerHTML)]`
+	const signedOut = `[text('#sign-in-error'), text('nav a'), sessionStorage.length, ` +
+		`/orders|salaries/.test($('main').innerHTML)]`
 	b.wait(`text('h1')`, "Sign in")
 	b.checkLayouts("sign-in")
 	signIn("ключ")
@@ -294,7 +298,8 @@ func testDashboardSignIn(t *testing.T) {
 	signIn(shop)
 	b.wait(`[text('#problems').includes('requires a token with the read permission'), rows('#names')]`, "[true,[]]")
 	b.run(`location.hash = '#cluster'`)
-	b.wait(`[text('nav a'), [...$('#tenant select').options].map(o => o.value), text('#names tbody th'), text('#problems')]`,
+	b.wait(`[text('nav a'), [...$('#tenant select').options].map(o => o.value), `+
+		`text('#names tbody th'), text('#problems')]`,
 		`["Services|Counters|Usage|Quotas",["shop","unused"],"orders",""]`)
 	b.click("nav [data-view=services]")
 	b.wait(`text('#empty pre').endsWith('"X-Scope-OrgID=shop,Authorization=Bearer%20$QUIPU_TOKEN"')`, "true")
@@ -307,7 +312,8 @@ func testDashboardSignIn(t *testing.T) {
 	signIn(monitor)
 	b.wait(`[text('#health'), rows('#nodes')[0][8]]`, `["Healthy","1"]`)
 	b.click("nav [data-view=counters]")
-	b.wait(`[[...$('#tenant select').options].map(o => o.value), rows('#names').some(row => row[0] === 'n/starts')]`, `[["_node"],true]`)
+	b.wait(`[[...$('#tenant select').options].map(o => o.value), rows('#names').some(row => row[0] === 'n/starts')]`,
+		`[["_node"],true]`)
 }
 
 func testDashboardLostConnection(t *testing.T) {
@@ -316,7 +322,8 @@ func testDashboardLostConnection(t *testing.T) {
 	repeat(t, 10*time.Millisecond, func() { s.add("hits", "") }) // at most 100 per second
 	balancer := startRoundRobin(t, s)
 	b := openTab(t, balancer.url, "#counters", "net::ERR_")
-	b.run(`new MutationObserver(() => window.maxRate = Math.max(window.maxRate ?? 0, number(rows('#names')[0]?.[2] ?? '') || 0))
+	b.run(
+		`new MutationObserver(() => window.maxRate = Math.max(window.maxRate ?? 0, number(rows('#names')[0]?.[2] ?? '') || 0))
 		.observe(document.body, {subtree: true, childList: true})`)
 	const state = `[$('#results').dataset.state, text('#problems').replace(/[\d:]{8}/, 'TIME'), rows('#names').length]`
 	waitUntilLive := func() {
@@ -338,10 +345,13 @@ func testDashboardLostConnection(t *testing.T) {
 	}()
 	b.wait(state, `["live","",1]`)
 
-	b.run(`window.fetch = (original => (...args) => (window.fetchedWhileHidden ||= document.hidden, original(...args)))(fetch)`)
+	b.run(`window.fetch = (original => (...args) => (window.fetchedWhileHidden ||= document.hidden, ` +
+		`original(...args)))(fetch)`)
 	window := command(b, browser.GetWindowForTarget, browser.GetWindowForTargetParams{}).WindowID
 	setWindow := func(state browser.WindowState, hidden string) {
-		command(b, browser.SetWindowBounds, browser.SetWindowBoundsParams{WindowID: window, Bounds: &browser.Bounds{WindowState: state}})
+		command(b, browser.SetWindowBounds, browser.SetWindowBoundsParams{
+			WindowID: window, Bounds: &browser.Bounds{WindowState: state},
+		})
 		b.wait(`document.hidden`, hidden)
 	}
 	setWindow(browser.WindowStateMinimized, "true")

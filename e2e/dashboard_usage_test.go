@@ -28,7 +28,9 @@ func checkBars(b *tab, chart string, values ...int) {
 		const bars = [];
 		for (let x = 0, inBar = false; x < width; x++) {
 			let colored = 0; // the grid and the labels are gray
-			for (let i = 4 * x; i < pixels.length; i += 4 * width) colored += pixels[i + 3] > 128 && Math.abs(pixels[i] - pixels[i + 2]) > 60;
+			for (let i = 4 * x; i < pixels.length; i += 4 * width) {
+				colored += pixels[i + 3] > 128 && Math.abs(pixels[i] - pixels[i + 2]) > 60;
+			}
 			if (colored) bars.push(Math.max(colored, inBar ? bars.pop() : 0));
 			inBar = colored > 0;
 		}
@@ -95,7 +97,8 @@ func testDashboardImport(t *testing.T) {
 	s.mustSend(http.MethodPut, "/v1/tenants/berlin/time-zone", jsonObject{"timeZone": "Europe/Berlin"})
 	s.mustRun("import", path, "--tenant", "berlin")
 	b.run(`location.hash = '#usage?tenant=berlin&name=requests&step=hour'`)
-	b.wait(`rows('#periods')`, `[["2015-10-25 05:00 +01:00","1"],["2015-10-25 02:00 +01:00","2"],["2015-10-25 02:00 +02:00","1"]]`)
+	b.wait(`rows('#periods')`,
+		`[["2015-10-25 05:00 +01:00","1"],["2015-10-25 02:00 +01:00","2"],["2015-10-25 02:00 +02:00","1"]]`)
 	checkBars(b, "#usage-chart", 1, 2, 1)
 }
 
@@ -111,7 +114,9 @@ func testDashboardEvents(t *testing.T) {
 	var events []jsonObject
 	add := func(name, label, labelValue, field string, value any) {
 		events = append(events,
-			jsonObject{"id": fmt.Sprint(len(events)), "time": at, "name": name, "labels": jsonObject{label: labelValue}, field: value})
+			jsonObject{
+				"id": fmt.Sprint(len(events)), "time": at, "name": name, "labels": jsonObject{label: labelValue}, field: value,
+			})
 	}
 	for i := range 1000 {
 		add("spend", "customer", fmt.Sprint("c", i), "value", json.Number(fmt.Sprintf("%d.000000000000000001", i)))
@@ -170,9 +175,13 @@ func testDashboardSubjects(t *testing.T) {
 		subject := fmt.Sprint("customer-", i)
 		events = append(events,
 			jsonObject{"id": "this/" + subject, "time": thisMonth, "name": "tokens", "subject": subject, "value": 1000 * i},
-			jsonObject{"id": "last/" + subject, "time": thisMonth.Add(-time.Second), "name": "tokens", "subject": subject, "value": 12 - i})
+			jsonObject{
+				"id": "last/" + subject, "time": thisMonth.Add(-time.Second), "name": "tokens", "subject": subject, "value": 12 - i,
+			})
 	}
-	events = append(events, jsonObject{"id": "markup", "time": thisMonth, "name": "tokens", "subject": "<b>a&b</b>", "value": 10500})
+	events = append(events, jsonObject{
+		"id": "markup", "time": thisMonth, "name": "tokens", "subject": "<b>a&b</b>", "value": 10500,
+	})
 	s.mustPost("/v1/tenants/default/events", jsonObject{"events": events})
 	b.do(chromedp.Reload())
 	b.wait(`[rows('#subjects').length, rows('#subjects').slice(0, 2)]`, toJSON([]any{10, [][]string{
@@ -199,7 +208,9 @@ func testDashboardQuotas(t *testing.T) {
 	b.wait(`rows('#quotas').map(row => row.slice(0, 6))`, `[["exports","month","1","100","1%","0"]]`)
 
 	amount := func(n int) jsonObject {
-		return jsonObject{"quotas": []jsonObject{{"name": "tokens/<b>ann</b>", "step": "year", "limit": 2_000_000}}, "amount": n}
+		return jsonObject{
+			"quotas": []jsonObject{{"name": "tokens/<b>ann</b>", "step": "year", "limit": 2_000_000}}, "amount": n,
+		}
 	}
 	s.mustPost("/v1/tenants/default/consume", amount(1_619_999))
 	reservation := amount(500)

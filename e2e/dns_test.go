@@ -70,7 +70,9 @@ func TestHostNames(t *testing.T) {
 		hosts = append(hosts, dns.newHost(nw, byte(i+1)))
 		n := newServer(t)
 		n.name, n.args = fmt.Sprint("n", i+1), args
-		n.env = []string{"QUIPU_PEER_SECRET=" + peerSecret, "QUIPU_INSECURE=true", "QUIPU_JOIN=n1.test:7000,n2.test:7000,n3.test:7000"}
+		n.env = []string{
+			"QUIPU_PEER_SECRET=" + peerSecret, "QUIPU_INSECURE=true", "QUIPU_JOIN=n1.test:7000,n2.test:7000,n3.test:7000",
+		}
 		n.moveTo(hosts[i])
 		c.nodes = append(c.nodes, n)
 	}
@@ -88,7 +90,8 @@ func TestHostNames(t *testing.T) {
 	for _, n := range c.nodes {
 		n.startAsync()
 		n.waitForOutput(waiting)
-		if live, ready := n.call(http.MethodGet, "/livez", nil), n.call(http.MethodGet, "/readyz", nil); live != nil || ready == nil {
+		live, ready := n.call(http.MethodGet, "/livez", nil), n.call(http.MethodGet, "/readyz", nil)
+		if live != nil || ready == nil {
 			t.Errorf("%s while waiting: got liveness %v and readiness %v, want live and not ready", n.name, live, ready)
 		}
 	}

@@ -87,7 +87,8 @@ func TestExample(t *testing.T) {
 
 	var text bytes.Buffer
 	waitFor(t, "a scrape", func() error { return fetch(e.quipuURL+"/v1/tenants/default/metrics", &text) })
-	checkContains(t, text.String(), "# TYPE shop_orders_total counter\n", "# TYPE http_server_request_duration_seconds histogram\n")
+	checkContains(t, text.String(),
+		"# TYPE shop_orders_total counter\n", "# TYPE http_server_request_duration_seconds histogram\n")
 	checkContains(t, text.String(), `http_route="/orders/{product}"`, `http_route="/prices/{product}"`)
 	checkScrapeSyntax(t, text.String())
 	e.stop()
@@ -123,7 +124,8 @@ func startExample(t *testing.T) *example {
 	t.Cleanup(proxy.Close)
 
 	cmd := exec.Command("make", strings.Fields(fmt.Sprintf(
-		"example STORE=raft DETECT=membership LB=haproxy COUNTERS=3 HTTP_PORT=%d RESP_PORT=%d PEER_PORT=%d WEB_PORT=%d PROMETHEUS_PORT=%d",
+		"example STORE=raft DETECT=membership LB=haproxy COUNTERS=3 HTTP_PORT=%d RESP_PORT=%d "+
+			"PEER_PORT=%d WEB_PORT=%d PROMETHEUS_PORT=%d",
 		port, port+4, port+8, port+12, port+15))...)
 	cmd.Dir = repo.Path(t, ".")
 	cmd.Stdout = io.MultiWriter(t.Output(), &e.stdout)
@@ -300,7 +302,8 @@ func (p *exportTotals) record(data *metricspb.MetricsData) {
 		for _, scope := range resource.ScopeMetrics {
 			for _, m := range scope.Metrics {
 				raise := func(attributes any, start uint64, value float64) {
-					if s := (exportedStream{exampleMetrics[m.Name], resource.Resource.String(), fmt.Sprint(attributes), start}); s.metric != "" {
+					s := (exportedStream{exampleMetrics[m.Name], resource.Resource.String(), fmt.Sprint(attributes), start})
+					if s.metric != "" {
 						p.streams[s] = max(p.streams[s], value)
 					}
 				}

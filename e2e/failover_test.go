@@ -44,7 +44,8 @@ func TestLeaderFailover(t *testing.T) {
 					for last := false; !last; {
 						last = injected.Load() // the last call starts after the fault
 						if res, err := client.call(addOp("hits", 1), ""); err != nil || res.Code != quipu.CodeOK {
-							t.Errorf("%s: %s add on %s: got %v, %v, want success: %s", fault.name, protocol, n.name, res.Code, err, client.lastError)
+							t.Errorf("%s: %s add on %s: got %v, %v, want success: %s",
+								fault.name, protocol, n.name, res.Code, err, client.lastError)
 							return
 						}
 						acked.Add(1)

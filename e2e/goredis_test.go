@@ -20,7 +20,9 @@ import (
 // would count twice.
 func (s *server) newGoRedisClient(t *testing.T, protocol, db int) *redis.Client {
 	t.Helper()
-	c := redis.NewClient(&redis.Options{Addr: s.respAddr, Protocol: protocol, DB: db, MaxRetries: -1, ReadTimeout: waitTimeout})
+	c := redis.NewClient(&redis.Options{
+		Addr: s.respAddr, Protocol: protocol, DB: db, MaxRetries: -1, ReadTimeout: waitTimeout,
+	})
 	t.Cleanup(func() { c.Close() })
 	return c
 }
@@ -130,7 +132,8 @@ func testGoRedisTransactions(t *testing.T, _ *server, c *redis.Client) {
 		p.Get(ctx, "a")
 		return nil
 	})
-	if err != nil || cmds[0].(*redis.IntCmd).Val() != 3 || cmds[1].(*redis.IntCmd).Val() != 2 || cmds[2].(*redis.StringCmd).Val() != "3" {
+	if err != nil || cmds[0].(*redis.IntCmd).Val() != 3 || cmds[1].(*redis.IntCmd).Val() != 2 ||
+		cmds[2].(*redis.StringCmd).Val() != "3" {
 		t.Fatalf("EXEC: got %v, %v, want replies 3, 2, 3", cmds, err)
 	}
 	// double doubles the key "a" under WATCH. It calls beforeExec between the read and the write.
@@ -229,7 +232,8 @@ func testGoRedisRequestIDs(t *testing.T, _ *server, c *redis.Client) {
 	if err != nil || !slices.Equal(reply, []int64{1, 5}) {
 		t.Fatalf("QUIPU.ONCE REPLAYED: got %v, %v, want [1 5]", reply, err)
 	}
-	if err := c.Do(ctx, "QUIPU.ONCE", id, "INCRBY", "a", 6).Err(); err == nil || !strings.HasPrefix(err.Error(), "IDREUSED ") {
+	if err := c.Do(ctx, "QUIPU.ONCE", id, "INCRBY", "a", 6).Err(); err == nil ||
+		!strings.HasPrefix(err.Error(), "IDREUSED ") {
 		t.Fatalf("same request ID with another delta: got %v, want IDREUSED", err)
 	}
 	if v := c.Get(ctx, "a").Val(); v != "5" {
@@ -268,7 +272,8 @@ func testGoRedisPubSub(t *testing.T, _ *server, c *redis.Client) {
 	if _, err := sub.Receive(ctx); err == nil || !strings.HasPrefix(err.Error(), "ERR unknown command 'subscribe'") {
 		t.Errorf("SUBSCRIBE: got %v, want an unknown command error", err)
 	}
-	if err := c.Publish(ctx, "news", "x").Err(); err == nil || !strings.HasPrefix(err.Error(), "ERR unknown command 'publish'") {
+	err := c.Publish(ctx, "news", "x").Err()
+	if err == nil || !strings.HasPrefix(err.Error(), "ERR unknown command 'publish'") {
 		t.Errorf("PUBLISH: got %v, want an unknown command error", err)
 	}
 }
@@ -317,7 +322,8 @@ func testGoRedisConcurrent(t *testing.T, _ *server, c *redis.Client) {
 	}
 	wg.Wait()
 	got := fmt.Sprint(c.MGet(ctx, "plain", "tx", "minus", "watched").Val())
-	if want := fmt.Sprint([]any{clients * rounds, clients * rounds, -2 * clients * rounds, clients * rounds / 10}); got != want {
+	want := fmt.Sprint([]any{clients * rounds, clients * rounds, -2 * clients * rounds, clients * rounds / 10})
+	if got != want {
 		t.Errorf("got values %s, want %s", got, want)
 	}
 }

@@ -172,8 +172,8 @@ func exportServices(t *testing.T, n *server) {
 	currentOTel.exportBuckets(t, n, "healthy", "/fast", "200", 4)
 }
 
-// exportBuckets reports requests that took 150 ms on the route /slow, and otherwise 50 ms. The bounds are 100 and 200 ms.
-// Requests without a status, or with the status 206, have timed out.
+// exportBuckets reports requests that took 150 ms on the route /slow, and otherwise 50 ms. The
+// bounds are 100 and 200 ms. Requests without a status, or with the status 206, have timed out.
 func (c httpConvention) exportBuckets(t *testing.T, n *server, service, route, status string, count int) {
 	t.Helper()
 	millisPerUnit := 1000.0
@@ -269,7 +269,8 @@ func (d *grafanaDashboard) get(path, parameter, value string, data any) error {
 		return selected
 	})
 	var body bytes.Buffer
-	if err := fetch("http://"+d.prometheus+"/api/v1/"+path+"?"+url.Values{parameter: {value}}.Encode(), &body); err != nil {
+	err := fetch("http://"+d.prometheus+"/api/v1/"+path+"?"+url.Values{parameter: {value}}.Encode(), &body)
+	if err != nil {
 		return err
 	}
 	return json.Unmarshal(body.Bytes(), &struct{ Data any }{data})

@@ -78,7 +78,8 @@ func (s *grpcSender) expect(ctx context.Context, want codes.Code, paddingBytes i
 	if err := req.UnmarshalJSON([]byte(nthExport(s.start, s.counted+1))); err != nil {
 		s.t.Fatal(err)
 	}
-	req.Metrics().ResourceMetrics().At(0).ScopeMetrics().At(0).Metrics().At(0).SetDescription(strings.Repeat("x", paddingBytes))
+	req.Metrics().ResourceMetrics().At(0).ScopeMetrics().At(0).Metrics().At(0).
+		SetDescription(strings.Repeat("x", paddingBytes))
 	err := s.retry(func() error {
 		_, err := pmetricotlp.NewGRPCClient(s.conn).Export(ctx, req)
 		return err
@@ -110,7 +111,8 @@ func (s *grpcSender) checkResponses(ctx context.Context) {
 	}
 	s.expect(ctx, codes.ResourceExhausted, 17<<20)
 	err := s.retry(func() error {
-		return s.conn.Invoke(ctx, "/opentelemetry.proto.collector.trace.v1.TraceService/Export", new(emptypb.Empty), new(emptypb.Empty))
+		return s.conn.Invoke(ctx, "/opentelemetry.proto.collector.trace.v1.TraceService/Export", new(emptypb.Empty),
+			new(emptypb.Empty))
 	})
 	if status.Code(err) != codes.Unimplemented || !strings.Contains(err.Error(), "accepts only metrics") {
 		s.t.Errorf("traces: got %v, want Unimplemented with an explanation", err)

@@ -14,7 +14,8 @@ func TestHashesSurviveRestore(t *testing.T) {
 	const replies = "$4 0.25 :1 +OK"
 	origin, restored := newServer(t), newServer(t)
 	origin.start()
-	origin.expectReplies("HSET hash replaced 1;HSET old g -1.5;SADD s x;RENAME s set;SET c 1e-3;RENAME c counter", ":1 :1 :1 +OK +OK +OK")
+	origin.expectReplies("HSET hash replaced 1;HSET old g -1.5;SADD s x;RENAME s set;SET c 1e-3;RENAME c counter",
+		":1 :1 :1 +OK +OK +OK")
 	origin.expectReplies(requests, replies)
 	check := func(s *server) {
 		t.Helper()

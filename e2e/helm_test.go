@@ -205,7 +205,8 @@ func (r *release) buildRoot(root string, files secrets) {
 		path = filepath.Join(root, path)
 		r.must(errors.Join(os.MkdirAll(filepath.Dir(path), 0o755), os.WriteFile(path, data, mode), os.Chown(path, 0, group)))
 	}
-	r.must(errors.Join(os.Chmod(root, 0o755), os.Mkdir(filepath.Join(root, "proc"), 0o755), os.Link(binary, filepath.Join(root, "quipu"))))
+	r.must(errors.Join(os.Chmod(root, 0o755), os.Mkdir(filepath.Join(root, "proc"), 0o755),
+		os.Link(binary, filepath.Join(root, "quipu"))))
 	libraries, _ := exec.Command("ldd", binary).Output() // fails if the binary is static
 	for _, path := range regexp.MustCompile(`/\S+`).FindAllString(string(libraries), -1) {
 		data, err := os.ReadFile(path)
@@ -304,7 +305,8 @@ func (s serviceTransport) RoundTrip(req *http.Request) (*http.Response, error) {
 func TestHelmChart(t *testing.T) {
 	set := renderChart(t, requiredValues+",auth.secretName=auth,tls.secretName=tls")
 	tokenFile := filepath.Join(t.TempDir(), "tokens.json")
-	token, err := exec.Command(binary, "token", "create", "root", "--auth-file", tokenFile, "--permission", "admin", "--all-tenants").Output()
+	token, err := exec.Command(binary, "token", "create", "root", "--auth-file", tokenFile,
+		"--permission", "admin", "--all-tenants").Output()
 	tokens, readErr := os.ReadFile(tokenFile)
 	if err := errors.Join(err, readErr); err != nil {
 		t.Fatal(err)
@@ -313,7 +315,9 @@ func TestHelmChart(t *testing.T) {
 	roots.AppendCertsFromPEM(ca.PEM)
 	cert, key := ca.Issue(t, func(c *x509.Certificate) { c.DNSNames = []string{serviceHost} })
 	r := newRelease(t, set,
-		secrets{"peer": {"secret": []byte(peerSecret)}, "auth": {"tokens.json": tokens}, "tls": {"tls.crt": cert, "tls.key": key}},
+		secrets{
+			"peer": {"secret": []byte(peerSecret)}, "auth": {"tokens.json": tokens}, "tls": {"tls.crt": cert, "tls.key": key},
+		},
 		strings.TrimSpace(string(token)), &tls.Config{RootCAs: roots, ServerName: serviceHost})
 	for _, n := range r.nodes {
 		n.startAsync()
@@ -342,7 +346,8 @@ func TestHelmChart(t *testing.T) {
 	first.startAsync()
 	first.waitForOutput("peer unreachable")
 	c := r.container()
-	if err := errors.Join(r.probe(first, c.Startup), r.probe(first, c.Liveness)); err != nil || r.probe(first, c.Readiness) == nil {
+	if err := errors.Join(r.probe(first, c.Startup), r.probe(first, c.Liveness)); err != nil ||
+		r.probe(first, c.Readiness) == nil {
 		t.Errorf("pod without a cluster: got liveness error %v, want live and not ready", err)
 	}
 	for _, n := range r.nodes[1:] {
@@ -359,8 +364,9 @@ func TestHelmChart(t *testing.T) {
 
 // TestHelmChartInsecure runs one pod without tokens or TLS, and with the optional values set.
 func TestHelmChartInsecure(t *testing.T) {
-	set := renderChart(t, requiredValues+",auth.insecure=true,auth.allowedHosts={quipu.example},replicas=1,antiAffinity=preferred,"+
-		"extraArgs={--flush=off},nodeSelector.disk=ssd,podAnnotations.a=b,service.annotations.a=b,storage.className=fast")
+	set := renderChart(t,
+		requiredValues+",auth.insecure=true,auth.allowedHosts={quipu.example},replicas=1,antiAffinity=preferred,"+
+			"extraArgs={--flush=off},nodeSelector.disk=ssd,podAnnotations.a=b,service.annotations.a=b,storage.className=fast")
 	r := newRelease(t, set, secrets{"peer": {"secret": []byte(peerSecret)}}, "" /* token */, nil)
 	r.nodes[0].start()
 	r.addOnEachPod()
@@ -424,14 +430,23 @@ func TestHelmChartDependsOnlyOnValues(t *testing.T) {
 func TestHelmChartOptionalResources(t *testing.T) {
 	const secured = requiredValues + ",auth.secretName=auth,tls.secretName=tls,"
 	for values, wants := range map[string][]string{
-		"store=bigtable,bigtable.project=p,bigtable.instance=i,serviceAccountName=sa": {"QUIPU_BIGTABLE_PROJECT", "serviceAccountName: sa"},
-		"store=cassandra,cassandra.hosts={a,b},cassandra.secretName=login":            {`value: "a,b"`, "QUIPU_CASSANDRA_PASSWORD"},
-		"monitoring.serviceMonitor=true,monitoring.tokenSecretName=monitor":           {"kind: ServiceMonitor", `{name: "monitor", key: token}`},
-		"monitoring.rules=true,monitoring.labels.release=prometheus":                  {"alert: QuipuBackupOld", "release: prometheus"},
-		"backup.claimName=b,backup.tokenSecretName=b,backup.upload.image=rclone":      {`"image":"rclone"`, `"drop":["ALL"]`},
-		"extraEnv[0].name=TZ,extraEnv[0].value=UTC,extraVolumes[0].name=certs":        {"name: TZ", "name: certs"},
-		"monitoring.rules=true,monitoring.labels.team=a,extraLabels.team=b":           {"team: a", "team: b"},
-		"backup.claimName=b,backup.tokenSecretName=b,backup.upload.image=rclone,backup.upload.securityContext.readOnlyRootFilesystem=false": {
+		"store=bigtable,bigtable.project=p,bigtable.instance=i,serviceAccountName=sa": {
+			"QUIPU_BIGTABLE_PROJECT", "serviceAccountName: sa",
+		},
+		"store=cassandra,cassandra.hosts={a,b},cassandra.secretName=login": {
+			`value: "a,b"`, "QUIPU_CASSANDRA_PASSWORD",
+		},
+		"monitoring.serviceMonitor=true,monitoring.tokenSecretName=monitor": {
+			"kind: ServiceMonitor", `{name: "monitor", key: token}`,
+		},
+		"monitoring.rules=true,monitoring.labels.release=prometheus": {
+			"alert: QuipuBackupOld", "release: prometheus",
+		},
+		"backup.claimName=b,backup.tokenSecretName=b,backup.upload.image=rclone": {`"image":"rclone"`, `"drop":["ALL"]`},
+		"extraEnv[0].name=TZ,extraEnv[0].value=UTC,extraVolumes[0].name=certs":   {"name: TZ", "name: certs"},
+		"monitoring.rules=true,monitoring.labels.team=a,extraLabels.team=b":      {"team: a", "team: b"},
+		"backup.claimName=b,backup.tokenSecretName=b,backup.upload.image=rclone," +
+			"backup.upload.securityContext.readOnlyRootFilesystem=false": {
 			`"readOnlyRootFilesystem":false`, `"drop":["ALL"]`,
 		},
 		"readOnly=true": {"- --read-only"},

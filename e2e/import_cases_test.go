@@ -110,7 +110,8 @@ func (r *importRun) must(err error) {
 }
 
 func (r *importRun) command(args ...string) *exec.Cmd {
-	cmd := exec.Command(binary, slices.Concat([]string{"import", "--server", r.server.httpAddr, "--tenant", r.client.Tenant()}, args)...)
+	cmd := exec.Command(binary,
+		slices.Concat([]string{"import", "--server", r.server.httpAddr, "--tenant", r.client.Tenant()}, args)...)
 	cmd.Dir = r.dir
 	return cmd
 }

@@ -94,7 +94,9 @@ func importUnderKills(t *testing.T, n, kills int, nodes ...*server) {
 
 	// The expected values follow from writeAccessLog.
 	s := nodes[0]
-	for name, want := range map[string]int{"requests": n, "errors": n / 10, "status/5xx": n / 10, "status/200": n - n/10, "bytes": 10 * n} {
+	for name, want := range map[string]int{
+		"requests": n, "errors": n / 10, "status/5xx": n / 10, "status/200": n - n/10, "bytes": 10 * n,
+	} {
 		if out, _ := s.run("get", name); out != fmt.Sprint(want) {
 			t.Errorf("%s: got %s, want %d", name, out, want)
 		}

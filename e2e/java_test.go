@@ -19,7 +19,8 @@ import (
 	"github.com/quipudb/quipu/internal/testutil/repo"
 )
 
-// TestJavaExample runs the example of docs/guides/writing-a-client.md against a node, through a proxy that injects faults.
+// TestJavaExample runs the example of docs/guides/writing-a-client.md against a node, through a
+// proxy that injects faults.
 func TestJavaExample(t *testing.T) {
 	t.Parallel()
 	const gson = "/usr/share/java/gson.jar"

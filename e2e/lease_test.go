@@ -32,7 +32,8 @@ func TestLeaseService(t *testing.T) {
 			service := testserver.Start(t, backend, 1)
 			l := newLocalCluster(t)
 			cfg := detection.Config{Backend: backend, Endpoints: service.Endpoints, TTL: 20 * time.Second}
-			l.mustRun("up", "--detach", "--nodes", "3", "--lb", "none", "--http-port", "0", "--resp-port", "0", "--peer-port", "0",
+			l.mustRun("up", "--detach", "--nodes", "3", "--lb", "none", "--http-port", "0",
+				"--resp-port", "0", "--peer-port", "0",
 				"--detect", backend, "--detect-endpoints", strings.Join(cfg.Endpoints, ","), "--lease-ttl", cfg.TTL.String())
 			l.waitForLeases("held")
 			before := l.status()

@@ -54,7 +54,8 @@ func (c caller) call(call driverCall) driverReply {
 	return c.library.call(driverRequest{Config: c.config, Tenant: c.tenant, Call: call})
 }
 
-// expect makes a call, and checks that its outcome starts with want. It also checks the outcomes of the parts, if given.
+// expect makes a call, and checks that its outcome starts with want. It also checks the outcomes of
+// the parts, if given.
 func (c caller) expect(call driverCall, want string, wantParts ...string) driverReply {
 	c.t.Helper()
 	reply := c.call(call)

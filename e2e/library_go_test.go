@@ -14,8 +14,9 @@ import (
 	"github.com/quipudb/quipu/internal/testutil/repo"
 )
 
-// TestGoLibrary installs clients/go into an empty module as its README says. There it runs the examples of the README and of
-// the package documentation against a node. make test and make lint run the library's other checks.
+// TestGoLibrary installs clients/go into an empty module as its README says. There it runs the
+// examples of the README and of the package documentation against a node. make test and make lint
+// run the library's other checks.
 func TestGoLibrary(t *testing.T) {
 	node := newServer(t)
 	node.start()
@@ -44,7 +45,9 @@ func TestGoLibrary(t *testing.T) {
 	}
 
 	examples := 0
-	for i, source := range []string{goReadmeExample(readme), read("client/example_test.go"), read("client/usage_example_test.go")} {
+	for i, source := range []string{
+		goReadmeExample(readme), read("client/example_test.go"), read("client/usage_example_test.go"),
+	} {
 		examples += strings.Count(source, "\nfunc Example")
 		if err := os.WriteFile(filepath.Join(app, fmt.Sprintf("example%d_test.go", i)), []byte(source), 0o600); err != nil {
 			t.Fatal(err)
@@ -56,8 +59,8 @@ func TestGoLibrary(t *testing.T) {
 	}
 }
 
-// goReadmeExample joins the README's Go blocks into one example. The first block has the imports, and the comment after each
-// Println is its output.
+// goReadmeExample joins the README's Go blocks into one example. The first block has the imports,
+// and the comment after each Println is its output.
 func goReadmeExample(readme string) string {
 	blocks := submatches("(?s)```go\n(.*?)```", readme)
 	body := strings.Join(blocks[1:], "")

@@ -249,7 +249,8 @@ func (p *scriptedProxy) deliver(e *exchange) {
 
 // forward sends a request once, and stores the response in e.
 func (p *scriptedProxy) forward(ctx context.Context, e *exchange) error {
-	req, err := http.NewRequestWithContext(ctx, e.request.Method, p.target+e.request.URL.RequestURI(), bytes.NewReader(e.body))
+	req, err := http.NewRequestWithContext(ctx, e.request.Method, p.target+e.request.URL.RequestURI(),
+		bytes.NewReader(e.body))
 	if err != nil {
 		return err
 	}

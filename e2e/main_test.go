@@ -53,7 +53,8 @@ func TestMain(m *testing.M) {
 // registerSources makes the go test cache depend on the source of the binary. The cache only tracks
 // imported packages and files opened during a test, so this opens every source directory.
 var registerSources = sync.OnceFunc(func() {
-	list := exec.Command("go", "list", "-deps", "-f", "{{with .Module}}{{if or .Main .Replace}}{{$.Dir}}{{end}}{{end}}", "../cmd/quipu")
+	list := exec.Command("go", "list", "-deps", "-f",
+		"{{with .Module}}{{if or .Main .Replace}}{{$.Dir}}{{end}}{{end}}", "../cmd/quipu")
 	out, err := list.Output()
 	if err != nil {
 		panic(err)

@@ -89,7 +89,9 @@ type memoryTest struct {
 }
 
 func newMemoryTest(s *server) *memoryTest {
-	client := redis.NewClient(&redis.Options{Addr: s.respAddr, ReadTimeout: waitTimeout, WriteTimeout: waitTimeout, MaxRetries: -1})
+	client := redis.NewClient(&redis.Options{
+		Addr: s.respAddr, ReadTimeout: waitTimeout, WriteTimeout: waitTimeout, MaxRetries: -1,
+	})
 	s.t.Cleanup(func() { client.Close() })
 	s.client.Timeout = waitTimeout
 	return &memoryTest{server: s, redis: client}
@@ -103,7 +105,8 @@ func (m *memoryTest) fill(t *testing.T) {
 			name := fmt.Sprintf("counter:%012d", i)
 			pairs, members = append(pairs, name, 1), append(members, name)
 		}
-		err := errors.Join(m.redis.MSet(t.Context(), pairs...).Err(), m.redis.SAdd(t.Context(), "set", members[:step/5]...).Err())
+		err := errors.Join(m.redis.MSet(t.Context(), pairs...).Err(),
+			m.redis.SAdd(t.Context(), "set", members[:step/5]...).Err())
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -210,9 +213,11 @@ func denseHeader() string {
 
 func (m *memoryTest) sendBodies(t *testing.T) {
 	valid := post("/v1/batch", largestBatch())
-	chunked := fmt.Sprintf("POST /v1/batch HTTP/1.1\r\nHost: localhost\r\nTransfer-Encoding: chunked\r\n\r\n%x\r\n%s\r\n0\r\n\r\n",
+	chunked := fmt.Sprintf(
+		"POST /v1/batch HTTP/1.1\r\nHost: localhost\r\nTransfer-Encoding: chunked\r\n\r\n%x\r\n%s\r\n0\r\n\r\n",
 		limit.BodyBytes, largestBatch())
-	m.open(t, m.httpAddr, 100, valid, post("/v1/batch", strings.Repeat("x", limit.BodyBytes)), chunked, valid[:len(valid)-1])
+	m.open(t, m.httpAddr, 100, valid, post("/v1/batch", strings.Repeat("x", limit.BodyBytes)),
+		chunked, valid[:len(valid)-1])
 }
 
 // sendExpandingRequests sends requests that take much more memory when they are decoded or answered.
@@ -227,7 +232,8 @@ func (m *memoryTest) sendExpandingRequests(t *testing.T) {
 		post("/v1/batch", `[{"op":"`+strings.Repeat("\x7f", size)+`"}]`),
 		post("/v1/batch", `[{"`+strings.Repeat("~", size)+`":1}]`),
 		post("/items", `[{`+members.String()+`"":0}]`),
-		strings.Repeat(post("/v1/batch", "["+strings.Repeat(`{"op":"get","name":"set"},`, limit.BatchOps-1)+`{"op":"get","name":"set"}]`), 5),
+		strings.Repeat(post("/v1/batch",
+			"["+strings.Repeat(`{"op":"get","name":"set"},`, limit.BatchOps-1)+`{"op":"get","name":"set"}]`), 5),
 		strings.Repeat("GET /v1/tenants/default/counters?limit=1000 HTTP/1.1\r\nHost: localhost\r\n\r\n", 100))
 }
 
@@ -285,7 +291,8 @@ func (m *memoryTest) peakRSS(t *testing.T) int64 {
 	if err != nil {
 		t.Fatal(err)
 	}
-	os.WriteFile(fmt.Sprintf("/proc/%d/clear_refs", m.cmd.Process.Pid), []byte("5"), 0) // on failure, the peak carries over
+	// On failure, the peak carries over.
+	os.WriteFile(fmt.Sprintf("/proc/%d/clear_refs", m.cmd.Process.Pid), []byte("5"), 0)
 	_, rest, _ := bytes.Cut(status, []byte("VmHWM:"))
 	var kib int64
 	if _, err := fmt.Sscan(string(rest), &kib); err != nil {

@@ -181,7 +181,9 @@ func createStateToMove(t *testing.T, base *quipuclient.Client) (check func()) {
 
 	var adds []quipuclient.Op
 	for _, id := range []string{"opaque", c.NewID()} {
-		adds = append(adds, quipuclient.Op{Kind: quipuclient.KindAdd, Name: "n", Value: quipu.Int(1), ID: id, TTLMs: 3_600_000})
+		adds = append(adds, quipuclient.Op{
+			Kind: quipuclient.KindAdd, Name: "n", Value: quipu.Int(1), ID: id, TTLMs: 3_600_000,
+		})
 	}
 	must(c.Batch(ctx, adds))
 	billed := quipu.Event{Name: "calls", ID: "billed", Time: time.Now().Add(-3 * day)}
@@ -204,7 +206,8 @@ func createStateToMove(t *testing.T, base *quipuclient.Client) (check func()) {
 		late := billed
 		late.ID = "late"
 		results, _ := c.SendEvents(ctx, billed, late)
-		if e, ok := errors.AsType[*quipuclient.EventError](results[1].Err); !results[0].Duplicate || !ok || e.Reason != "closed" {
+		e, ok := errors.AsType[*quipuclient.EventError](results[1].Err)
+		if !results[0].Duplicate || !ok || e.Reason != "closed" {
 			t.Errorf("got %+v, want a duplicate and a closed period", results)
 		}
 		must(c.Settle(ctx, reservations[moves], quipu.Int(7)))
@@ -236,7 +239,8 @@ func startMoveLoad(t *testing.T, server string) *moveLoad {
 	if err != nil {
 		t.Fatal(err)
 	}
-	reader := sdkmetric.NewPeriodicReader(exporter, sdkmetric.WithInterval(200*time.Millisecond), sdkmetric.WithTimeout(3*time.Second))
+	reader := sdkmetric.NewPeriodicReader(exporter, sdkmetric.WithInterval(200*time.Millisecond),
+		sdkmetric.WithTimeout(3*time.Second))
 	l := &moveLoad{t: t, provider: sdkmetric.NewMeterProvider(sdkmetric.WithReader(reader))}
 	t.Cleanup(func() {
 		l.writers.Wait()
@@ -247,7 +251,9 @@ func startMoveLoad(t *testing.T, server string) *moveLoad {
 		t.Fatal(err)
 	}
 	for i := range l.rounds {
-		c, err := quipuclient.New(quipuclient.Config{Servers: []string{server}, Tenant: fmt.Sprint("t", i), Timeout: patience})
+		c, err := quipuclient.New(quipuclient.Config{
+			Servers: []string{server}, Tenant: fmt.Sprint("t", i), Timeout: patience,
+		})
 		if err != nil {
 			t.Fatal(err)
 		}

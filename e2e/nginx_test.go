@@ -33,7 +33,9 @@ func TestUpWithoutStreamModule(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	up := []string{"up", "--detach", "--nodes", "1", "--lb", "nginx", "--http-port", "0", "--resp-port", fmt.Sprint(respPort)}
+	up := []string{
+		"up", "--detach", "--nodes", "1", "--lb", "nginx", "--http-port", "0", "--resp-port", fmt.Sprint(respPort),
+	}
 	nodeAddr := fmt.Sprint("127.0.0.1:", respPort+1)
 	notice := []string{"balances HTTP only", "libnginx-mod-stream", "Redis protocol " + nodeAddr}
 	checkContains(t, l.mustRun(up...), append(notice, fmt.Sprint("redis-cli -p ", respPort+1))...)

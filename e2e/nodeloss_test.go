@@ -229,7 +229,8 @@ func TestRebuildKeepsData(t *testing.T) {
 	checkRecoveredValue(t, kept, "1")
 }
 
-// TestChooseSurvivor checks that quipu verify shows a lower term for a deposed leader, which lacks an acknowledged write.
+// TestChooseSurvivor checks that quipu verify shows a lower term for a deposed leader, which lacks
+// an acknowledged write.
 func TestChooseSurvivor(t *testing.T) {
 	t.Parallel()
 	c := startLoopbackCluster(t, 3)

@@ -36,7 +36,9 @@ func newRecipe(t *testing.T, heading string, replacements ...string) *recipe {
 	if err != nil {
 		t.Fatal(err)
 	}
-	r := &recipe{t: t, node: startLoopbackCluster(t, 1).nodes[0], program: strings.TrimSpace(string(program)), want: make(totals)}
+	r := &recipe{
+		t: t, node: startLoopbackCluster(t, 1).nodes[0], program: strings.TrimSpace(string(program)), want: make(totals),
+	}
 	_, text, _ := strings.Cut(readRepoFile(t, "docs/guides/metrics.md"), "### "+heading+"\n\n```yaml\n")
 	text, _, _ = strings.Cut(text, "```")
 	text = strings.NewReplacer(append(replacements, "127.0.0.1:8080", r.node.httpAddr, "10s", "1s")...).Replace(text)

@@ -38,7 +38,10 @@ func otelSDKs(t *testing.T) []otelSDK {
 	javascript := pinnedDir(t, "otel-javascript", path("javascript/package-lock.json"))
 	return []otelSDK{
 		{name: "go", contentType: protobufType, argv: []string{goSender}},
-		{name: "python", contentType: protobufType, argv: []string{filepath.Join(python, "bin/python"), path("python/sender.py")}},
+		{
+			name: "python", contentType: protobufType,
+			argv: []string{filepath.Join(python, "bin/python"), path("python/sender.py")},
+		},
 		{
 			name: "javascript", contentType: jsonType, argv: []string{"node", path("javascript/sender.js")},
 			env: []string{"NODE_PATH=" + filepath.Join(javascript, "node_modules")},
@@ -88,7 +91,8 @@ func (s *sender) command(ctx context.Context) *exec.Cmd {
 		cmd.Env = append(cmd.Env, "OTEL_EXPORTER_OTLP_METRICS_TEMPORALITY_PREFERENCE=delta")
 	}
 	if s.exponential {
-		cmd.Env = append(cmd.Env, "OTEL_EXPORTER_OTLP_METRICS_DEFAULT_HISTOGRAM_AGGREGATION=base2_exponential_bucket_histogram")
+		cmd.Env = append(cmd.Env,
+			"OTEL_EXPORTER_OTLP_METRICS_DEFAULT_HISTOGRAM_AGGREGATION=base2_exponential_bucket_histogram")
 	}
 	return cmd
 }

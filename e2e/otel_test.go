@@ -129,7 +129,9 @@ func directSenders(sdks []otelSDK, delta bool, newProxy func([]exportFault) *exp
 
 // collectedSenders starts a Collector that exports through a proxy. It returns a cumulative and a delta sender for
 // each SDK, which export to the Collector.
-func collectedSenders(t *testing.T, sdks []otelSDK, newProxy func([]exportFault) *exportProxy, tenant string) *senderGroup {
+func collectedSenders(
+	t *testing.T, sdks []otelSDK, newProxy func([]exportFault) *exportProxy, tenant string,
+) *senderGroup {
 	p := newProxy(faultPlans[0])
 	collector := testserver.Start(t, "otelcol", 1, "PIPELINE=forward", "EXPORT_URL="+p.url, "TENANT="+tenant)
 	g := &senderGroup{proxies: map[*exportProxy][]string{p: {protobufType, "gzip", "cumulative", "delta", "exponential"}}}

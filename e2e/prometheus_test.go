@@ -81,8 +81,8 @@ func TestExportedMetrics(t *testing.T) {
 	}
 }
 
-// TestShardIndexMetric checks that a shard's index counts entries, and continues after a takeover. Otherwise QuipuRolledBack
-// would miss a rollback, or fire without one.
+// TestShardIndexMetric checks that a shard's index counts entries, and continues after a takeover.
+// Otherwise QuipuRolledBack would miss a rollback, or fire without one.
 func TestShardIndexMetric(t *testing.T) {
 	n := tableStores["bigtable"](t).startCluster(t, 1, 1).nodes[0]
 	for i := range 100 {
@@ -126,7 +126,8 @@ func TestReloadMetric(t *testing.T) {
 func TestPrometheusScrape(t *testing.T) {
 	n := startSecuredNode(t)
 	n.writeFile("quipu.token", []byte(n.createToken("prometheus", "--permission=read", "--tenant=_node")+"\n"))
-	n.writeFile("alerts.yml", []byte(strings.ReplaceAll(readRepoFile(t, "deploy/prometheus/alerts.yml"), "offset 2m", "offset 2s")))
+	n.writeFile("alerts.yml",
+		[]byte(strings.ReplaceAll(readRepoFile(t, "deploy/prometheus/alerts.yml"), "offset 2m", "offset 2s")))
 	config := strings.NewReplacer("db1:8080, db2:8080, db3:8080", n.httpAddr, "15s", "1s").
 		Replace(readRepoFile(t, "deploy/prometheus/prometheus.yml"))
 	addr, _ := startPrometheus(t, n.writeFile("prometheus.yml", []byte(config)))
@@ -142,7 +143,8 @@ func TestPrometheusScrape(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	waitForResult(t, addr, `id:quipu_committed_index:max > 1000 unless on () ALERTS{alertname=~"QuipuRolledBack|QuipuClusterChanged"}`)
+	waitForResult(t, addr,
+		`id:quipu_committed_index:max > 1000 unless on () ALERTS{alertname=~"QuipuRolledBack|QuipuClusterChanged"}`)
 
 	n.stop()
 	n.dir = snapshot
@@ -156,8 +158,8 @@ func TestPrometheusScrape(t *testing.T) {
 	waitForResult(t, addr, `ALERTS{alertname="QuipuClusterChanged",alertstate="firing"} and on (id) quipu_cluster_info`)
 }
 
-// TestRecentSnapshotAlert restores a snapshot that is too recent for QuipuRolledBack. That must raise QuipuRollbackPossible,
-// and a rolling restart must not. The alert must outlast a restart of Prometheus.
+// TestRecentSnapshotAlert restores a snapshot that is too recent for QuipuRolledBack. That must raise
+// QuipuRollbackPossible, and a rolling restart must not. The alert must outlast a restart of Prometheus.
 func TestRecentSnapshotAlert(t *testing.T) {
 	t.Parallel()
 	c := startLoopbackCluster(t, 3)
@@ -196,10 +198,12 @@ const rollbackAlert = `ALERTS{alertname="QuipuRollbackPossible",alertstate="firi
 // expectNoRollbackAlert waits until the rules have seen new scrapes without raising rollbackAlert.
 func expectNoRollbackAlert(t *testing.T, addr string) {
 	t.Helper()
-	waitForResult(t, addr, fmt.Sprintf("id:quipu_cluster_info:min_timestamp > %d unless on () %s", time.Now().Unix()+2, rollbackAlert))
+	waitForResult(t, addr,
+		fmt.Sprintf("id:quipu_cluster_info:min_timestamp > %d unless on () %s", time.Now().Unix()+2, rollbackAlert))
 }
 
-// writeAlertConfig returns a configuration file with which Prometheus scrapes the nodes and evaluates the rules every second.
+// writeAlertConfig returns a configuration file with which Prometheus scrapes the nodes and
+// evaluates the rules every second.
 func writeAlertConfig(t *testing.T, nodes []*server) string {
 	t.Helper()
 	var targets []string

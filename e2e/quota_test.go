@@ -18,7 +18,8 @@ import (
 	"github.com/quipudb/quipu/clients/go/transport"
 )
 
-// TestQuotaWithNodeKill keeps two quotas nearly exhausted through three nodes, and kills the node that orders their writes.
+// TestQuotaWithNodeKill keeps two quotas nearly exhausted through three nodes, and kills the node
+// that orders their writes.
 func TestQuotaWithNodeKill(t *testing.T) {
 	t.Run("raft", func(t *testing.T) {
 		c := startLoopbackCluster(t, 3)
@@ -39,11 +40,13 @@ type quotaAdmission struct {
 	replayed     bool
 	expiresAt    time.Time // in log time
 
-	// These times are on the test's clock. A consume is settled when it is admitted, and an abandoned reservation never is.
+	// These times are on the test's clock. A consume is settled when it is admitted, and an abandoned
+	// reservation never is.
 	sent, admitted, settleSent, settled time.Time
 }
 
-// weight returns the factor by which the amounts in a request's quota with the given index exceed those in its first quota.
+// weight returns the factor by which the amounts in a request's quota with the given index exceed
+// those in its first quota.
 func weight(index int) int64 { return int64(index) + 1 }
 
 // leastShare returns the least that a can have counted in its period when b was admitted.
@@ -97,7 +100,9 @@ func (w *quotaWorker) observeAll() {
 }
 
 // sendAlone uses one of the routes that take a single quota request. key is its request ID, if it needs one.
-func sendAlone(t *testing.T, c *quipuclient.Client, method, route, key string, body map[string]any, response any) error {
+func sendAlone(
+	t *testing.T, c *quipuclient.Client, method, route, key string, body map[string]any, response any,
+) error {
 	request := transport.Request{Method: method, Path: "/v1/tenants/default/" + route, ID: key}
 	return c.Transport().Do(t.Context(), request, body, response)
 }
@@ -143,7 +148,8 @@ func (w *quotaWorker) admit() *quotaAdmission {
 	case w.batched:
 		r, err = w.client.Reserve(ctx, a.limits, unused, time.Millisecond, quipuclient.WithID(id))
 	default:
-		err = sendAlone(w.t, w.client, http.MethodPut, "reservations/"+id, "", map[string]any{"quotas": a.limits, "ttlMs": 1}, &r)
+		err = sendAlone(w.t, w.client, http.MethodPut, "reservations/"+id,
+			"", map[string]any{"quotas": a.limits, "ttlMs": 1}, &r)
 	}
 	if consumes {
 		a.quotas, a.used, a.settleSent, a.settled = consumed.Quotas, a.amount, a.sent, time.Now()
@@ -168,7 +174,8 @@ func (w *quotaWorker) admit() *quotaAdmission {
 	return nil
 }
 
-// finish settles a reservation with a random amount, which may be 0 or above the estimate. It is sometimes late or abandons it.
+// finish settles a reservation with a random amount, which may be 0 or above the estimate. It is
+// sometimes late or abandons it.
 func (w *quotaWorker) finish(a *quotaAdmission) {
 	switch w.rng.IntN(40) {
 	case 0:
@@ -185,7 +192,8 @@ func (w *quotaWorker) finish(a *quotaAdmission) {
 	if w.batched {
 		_, err = w.client.Settle(w.t.Context(), a.id, quipu.Decimal{}, amounts...)
 	} else {
-		err = sendAlone(w.t, w.client, http.MethodPost, "reservations/"+a.id+"/settle", "", map[string]any{"quotas": amounts, "amount": 0}, nil)
+		err = sendAlone(w.t, w.client, http.MethodPost, "reservations/"+a.id+"/settle",
+			"", map[string]any{"quotas": amounts, "amount": 0}, nil)
 	}
 	if err != nil {
 		w.t.Error(err)
@@ -244,7 +252,8 @@ func testQuotaWithNodeKill(t *testing.T, nodes []*server, victim *server) {
 	checkQuotaUsage(t, newQuotaClient(t, nodes...), admissions)
 }
 
-// checkQuotaAdmissions checks that each admission fits in its limits, by the server's numbers and by the other clients' requests.
+// checkQuotaAdmissions checks that each admission fits in its limits, by the server's numbers and
+// by the other clients' requests.
 func checkQuotaAdmissions(t *testing.T, admissions []*quotaAdmission) {
 	for _, b := range admissions {
 		for i, s := range b.quotas {
@@ -255,7 +264,8 @@ func checkQuotaAdmissions(t *testing.T, admissions []*quotaAdmission) {
 				}
 			}
 			// The numbers of a repeated reservation are from the time of the retry.
-			if reported := s.Used.Floor() + s.Reserved.Floor(); least > limit || !b.replayed && (reported > limit || reported < least) {
+			reported := s.Used.Floor() + s.Reserved.Floor()
+			if least > limit || !b.replayed && (reported > limit || reported < least) {
 				t.Fatalf("%+v was admitted with at least %d of %d in %s", b, least, limit, s.Name)
 			}
 		}
@@ -265,7 +275,8 @@ func checkQuotaAdmissions(t *testing.T, admissions []*quotaAdmission) {
 // checkQuotaUsage checks that the usage of each period is the sum of its consumes and settlements.
 func checkQuotaUsage(t *testing.T, c *quipuclient.Client, admissions []*quotaAdmission) {
 	key := func(s quipu.QuotaStatus) string { return fmt.Sprint(s.Name, " from ", s.Period) }
-	want, reservations := make(map[string]int64), make(map[string]string) // a reservation shows its periods, even after their end
+	// A reservation shows its periods, even after their end.
+	want, reservations := make(map[string]int64), make(map[string]string)
 	for _, a := range admissions {
 		for i, s := range a.quotas {
 			want[key(s)] += a.used * weight(i)
@@ -322,7 +333,8 @@ func TestQuotasSurviveRestore(t *testing.T) {
 		_, deleteErr := c.DeleteQuota(t.Context(), "credits", "total", quipuclient.WithID("delete"))
 		consumed, consumeErr := c.Consume(t.Context(), quotas, amount, quipuclient.WithID(id))
 		_, setErr := c.SetQuotaUsage(t.Context(), "credits", "total", quipu.Int(5), nil, quipuclient.WithID("set"))
-		aloneErr := sendAlone(t, c, http.MethodPost, "consume", "alone", map[string]any{"quotas": []quipu.Quota{credits}}, nil)
+		aloneErr := sendAlone(t, c, http.MethodPost,
+			"consume", "alone", map[string]any{"quotas": []quipu.Quota{credits}}, nil)
 		reserved, reserveErr := c.Reserve(t.Context(), quotas, quipu.Int(2), time.Hour, quipuclient.WithID("call-18"))
 		if err := errors.Join(deleteErr, consumeErr, setErr, aloneErr, reserveErr); err != nil {
 			t.Fatal(err)
@@ -345,7 +357,8 @@ func TestQuotasSurviveRestore(t *testing.T) {
 		want, _ := wantReserved.Quotas[0].Used.Add(quipu.Int(3))
 		spent := quipu.QuotaAmount{Name: "credits", Step: "total", Amount: quipu.Int(40)}
 		r, err := newQuotaClient(t, n).Settle(t.Context(), "call-18", quipu.Int(3), spent)
-		if err != nil || r.Replayed || r.Quotas[0].Used != want || r.Quotas[0].Reserved.Sign() != 0 || r.Quotas[1].Remaining.Floor() != 755 {
+		if err != nil || r.Replayed || r.Quotas[0].Used != want || r.Quotas[0].Reserved.Sign() != 0 ||
+			r.Quotas[1].Remaining.Floor() != 755 {
 			t.Errorf("got %+v, %v; want %v used, nothing reserved and 755 credits left", r, err, want)
 		}
 	}

@@ -96,8 +96,8 @@ const (
 
 // endpoint is a path of a test service, and the record of its responses. It is safe for concurrent use.
 //
-// GET /NAME/KEY of a rate limiter responds 200 or 429. That of a recipe increments the counter KEY and responds with the
-// new value. Errors have the status 500.
+// GET /NAME/KEY of a rate limiter responds 200 or 429. That of a recipe increments the counter KEY
+// and responds with the new value. Errors have the status 500.
 type endpoint struct {
 	name, url string
 	isRecipe  bool
@@ -111,8 +111,8 @@ type endpoint struct {
 	failures  map[string]int // occurrences of each error
 }
 
-// nextKey returns the key for a request. A limiter's keys each get about twice their limit of requests. Their periods of use
-// overlap, so that some keys are partly used at any time.
+// nextKey returns the key for a request. A limiter's keys each get about twice their limit of
+// requests. Their periods of use overlap, so that some keys are partly used at any time.
 func (e *endpoint) nextKey() int {
 	if e.isRecipe {
 		return 0
@@ -161,8 +161,8 @@ func waitForSuccesses(t *testing.T, endpoints []*endpoint) {
 	}
 }
 
-// checkLimits exhausts every key, and checks that none has admitted more than its limit. A key may admit fewer requests,
-// because a request whose reply is lost also counts. The load must have stopped.
+// checkLimits exhausts every key, and checks that none has admitted more than its limit. A key may
+// admit fewer requests, because a request whose reply is lost also counts. The load must have stopped.
 func (e *endpoint) checkLimits(t *testing.T) {
 	exact := 0
 	for key := range e.admitted {
@@ -188,7 +188,8 @@ func (e *endpoint) checkLimits(t *testing.T) {
 	}
 }
 
-// checkTotal checks that no increment failed, and that n increments returned the values 1 to n. The load must have stopped.
+// checkTotal checks that no increment failed, and that n increments returned the values 1 to n. The
+// load must have stopped.
 func (e *endpoint) checkTotal(t *testing.T) {
 	e.request(0) // reveals an earlier increment that was applied twice
 	if len(e.failures) > 0 {
@@ -202,8 +203,8 @@ func (e *endpoint) checkTotal(t *testing.T) {
 	t.Logf("%d increments", e.successes)
 }
 
-// startPackageServices starts a service for each language. Its limiters connect to addr, and its recipes connect through
-// a proxy that injects faults.
+// startPackageServices starts a service for each language. Its limiters connect to addr, and its
+// recipes connect through a proxy that injects faults.
 func startPackageServices(t *testing.T, addr string) (endpoints []*endpoint) {
 	url, faultyURL := "redis://"+addr, "redis://"+startOnceFaults(t, addr)
 	client := &http.Client{Timeout: waitTimeout, Transport: &http.Transport{MaxIdleConnsPerHost: 100}}
@@ -224,7 +225,8 @@ func startPackageServices(t *testing.T, addr string) (endpoints []*endpoint) {
 		return "http://" + addr
 	}
 	add(start(pythonProgram, "service.py"), "limits-fixed limits-sliding", "redis-py-command redis-py-script django-redis")
-	add(start(javascriptProgram, "service.js"), "flexible-ioredis flexible-node-redis rate-limit-redis", "ioredis-command ioredis-script")
+	add(start(javascriptProgram, "service.js"),
+		"flexible-ioredis flexible-node-redis rate-limit-redis", "ioredis-command ioredis-script")
 	add(startGoService(t, url, faultyURL), "redis_rate", "go-redis-command go-redis-script")
 	return endpoints
 }
@@ -251,7 +253,9 @@ func startGoService(t *testing.T, url, faultyURL string) (serviceURL string) {
 		}
 		return result.Allowed, nil
 	})
-	handle("go-redis-command", func(ctx context.Context, key string) (int, error) { return once.Do(ctx, faulty, "INCR", key).Int() })
+	handle("go-redis-command", func(ctx context.Context, key string) (int, error) {
+		return once.Do(ctx, faulty, "INCR", key).Int()
+	})
 	handle("go-redis-script", func(ctx context.Context, key string) (int, error) {
 		return once.Eval(ctx, faulty, "return redis.call('INCRBY', KEYS[1], ARGV[1])", []string{key}, 1).Int()
 	})

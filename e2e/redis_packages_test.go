@@ -154,7 +154,8 @@ func checkRedisRate(t *testing.T, url string) {
 			t.Helper()
 			if err != nil || got.Allowed != wantAllowed || got.Remaining != wantRemaining ||
 				int(got.ResetAfter.Round(time.Hour).Hours()) != wantResetHours || (got.RetryAfter > 0) != (wantAllowed == 0) {
-				t.Fatalf("got %+v, %v; want %d allowed, %d remaining and a reset after %d h", got, err, wantAllowed, wantRemaining, wantResetHours)
+				t.Fatalf("got %+v, %v; want %d allowed, %d remaining and a reset after %d h",
+					got, err, wantAllowed, wantRemaining, wantResetHours)
 			}
 		}
 	}
@@ -173,7 +174,9 @@ func checkRedisRate(t *testing.T, url string) {
 // checkRedisTools checks redis-cli, redis_exporter and the introspection of go-redis.
 func checkRedisTools(t *testing.T, url string) {
 	client := goRedisAt(t, url+"?read_timeout=1m")
-	for _, command := range [][]any{{"SET", "counter", 12345}, {"SADD", "set", "a", "b", "c"}, {"HSET", "hash", "a", 1, "b", 2}} {
+	for _, command := range [][]any{
+		{"SET", "counter", 12345}, {"SADD", "set", "a", "b", "c"}, {"HSET", "hash", "a", 1, "b", 2},
+	} {
 		if err := client.Do(t.Context(), command...).Err(); err != nil {
 			t.Fatal(err)
 		}
@@ -203,7 +206,8 @@ func checkRedisTools(t *testing.T, url string) {
 		lines.Scan()
 	}
 	// The columns are keys, memory, clients, blocked clients, requests and connections.
-	if !regexp.MustCompile(`^[1-9]\d* +[\d.]+[KMG] +[1-9]\d* +0 +[1-9]\d* \(\+0\) +[1-9]\d* *$`).MatchString(lines.Text()) {
+	if !regexp.MustCompile(`^[1-9]\d* +[\d.]+[KMG] +[1-9]\d* +0 +[1-9]\d* \(\+0\) +[1-9]\d* *$`).
+		MatchString(lines.Text()) {
 		t.Errorf("redis-cli --stat: got the sample %q", lines.Text())
 	}
 }
@@ -221,8 +225,11 @@ func checkExporter(t *testing.T, url string, database int) {
 		return nil
 	})
 	checkContains(t, metrics, "redis_up 1\n", `redis_exporter_last_scrape_error{err=""} 0`, `key="counter"} 12345`,
-		"redis_blocked_clients 0\n", "redis_cluster_enabled 0\n", "\nredis_uptime_in_seconds ", "\nredis_cpu_user_seconds_total ")
-	for _, name := range []string{"memory_used_bytes", "memory_used_rss_bytes", "connected_clients", "commands_processed_total"} {
+		"redis_blocked_clients 0\n", "redis_cluster_enabled 0\n", "\nredis_uptime_in_seconds ",
+		"\nredis_cpu_user_seconds_total ")
+	for _, name := range []string{
+		"memory_used_bytes", "memory_used_rss_bytes", "connected_clients", "commands_processed_total",
+	} {
 		if !regexp.MustCompile(`\nredis_` + name + ` [1-9]`).MatchString(metrics) {
 			t.Errorf("redis_%s is missing or zero:\n%s", name, metrics)
 		}

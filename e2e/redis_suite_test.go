@@ -230,7 +230,8 @@ const suiteDocFooter = "\n" +
 	"  [The skip list](../../e2e/testdata/redis-skip.txt) gives the reason for each.\n" +
 	"- **Excluded** tests are tagged by the suite as needing Redis internals, such as the `DEBUG` command.\n" +
 	"- Units marked **string proxy** store arbitrary strings, but Quipu stores only numbers. They run through\n" +
-	"  [a proxy](../../e2e/string_proxy_test.go) that replaces each string with an integer, and restores it in replies.\n" +
+	"  [a proxy](../../e2e/string_proxy_test.go) that replaces each string with an integer, " +
+	"and restores it in replies.\n" +
 	"  The proxy also replaces `MEMORY USAGE` and the `hash-max-*` settings.\n\n" +
 	"To regenerate this page, run `go test -tags integration ./e2e -run TestRedisSuite -rewrite`.\n"
 

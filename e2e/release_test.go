@@ -16,7 +16,8 @@ import (
 
 const usageZone = "Asia/Kolkata"
 
-var storeRelease = flag.String("store-release", "", "write testdata/releases/`VERSION` before TestStoredReleases reads it")
+var storeRelease = flag.String("store-release", "",
+	"write testdata/releases/`VERSION` before TestStoredReleases reads it")
 
 // releaseTime is the time on the nodes' clocks when they write and read a release's data, so that nothing has expired.
 var releaseTime = time.Date(2027, time.January, 15, 12, 0, 0, 0, time.UTC)
@@ -72,7 +73,8 @@ func (s *server) startAtReleaseTime() {
 	s.mustBeReady()
 }
 
-// writeRelease stores a data directory whose tenant "early" is in the state, and whose tenant "late" is only in the log.
+// writeRelease stores a data directory whose tenant "early" is in the state, and whose tenant
+// "late" is only in the log.
 func writeRelease(t *testing.T, dir string) {
 	dir, _ = filepath.Abs(dir)
 	if err := os.Mkdir(dir, 0o755); err != nil {

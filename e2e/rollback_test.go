@@ -19,7 +19,8 @@ import (
 // snapshotFunc copies the data of a stopped node. The function that it returns makes the node use that copy.
 type snapshotFunc func() (restore func())
 
-// TestBackupAfterRollback checks that the backups of a restored snapshot do not displace those that have the lost writes.
+// TestBackupAfterRollback checks that the backups of a restored snapshot do not displace those that
+// have the lost writes.
 func TestBackupAfterRollback(t *testing.T) {
 	t.Run("embedded", func(t *testing.T) {
 		t.Parallel()
@@ -42,8 +43,8 @@ func TestBackupAfterRollback(t *testing.T) {
 	})
 }
 
-// TestMajorityRolledBack restores two nodes while the third is away, and lets their log regain its length. They must stop
-// when the third returns, and its data must still have the lost writes.
+// TestMajorityRolledBack restores two nodes while the third is away, and lets their log regain its
+// length. They must stop when the third returns, and its data must still have the lost writes.
 func TestMajorityRolledBack(t *testing.T) {
 	for name, absence := range map[string]struct{ begin, end func(*server) }{
 		"paused":  {func(n *server) { n.signal(syscall.SIGSTOP) }, func(n *server) { n.signal(syscall.SIGCONT) }},
@@ -81,8 +82,9 @@ func TestMajorityRolledBack(t *testing.T) {
 	}
 }
 
-// TestMajorityReusesTerm hides a rollback from Raft: an election is lost too, and the restored nodes restart again. The node
-// that was not restored must stop before it appends their entries, even if too few nodes run to outvote its checksum.
+// TestMajorityReusesTerm hides a rollback from Raft: an election is lost too, and the restored
+// nodes restart again. The node that was not restored must stop before it appends their entries,
+// even if too few nodes run to outvote its checksum.
 func TestMajorityReusesTerm(t *testing.T) {
 	t.Parallel()
 	c, snapshot := startLoopbackCluster(t, 3), t.TempDir()
@@ -120,8 +122,8 @@ func TestMajorityReusesTerm(t *testing.T) {
 	survivor.startRecovered().expectValue("hits", 20)
 }
 
-// TestSoleVoterRunsAhead restores a node to a time when it could commit alone, and gives it the longest and latest log. Only that
-// node may stop.
+// TestSoleVoterRunsAhead restores a node to a time when it could commit alone, and gives it the
+// longest and latest log. Only that node may stop.
 func TestSoleVoterRunsAhead(t *testing.T) {
 	t.Parallel()
 	c, snapshot := startLoopbackCluster(t, 1), t.TempDir()
@@ -209,7 +211,8 @@ func TestCopiedTable(t *testing.T) {
 	n.expectValue("hits", 7)
 }
 
-// TestBackupWhileDiskIsFull checks that a cluster that rejects writes can be backed up, and that such a backup is not pruned.
+// TestBackupWhileDiskIsFull checks that a cluster that rejects writes can be backed up, and that
+// such a backup is not pruned.
 func TestBackupWhileDiskIsFull(t *testing.T) {
 	t.Parallel()
 	n, dir := newServer(t), t.TempDir()

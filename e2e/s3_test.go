@@ -27,7 +27,8 @@ func TestBackupToS3(t *testing.T) {
 		cmd.Env = append(os.Environ(), "QUIPU_SERVER="+s.httpAddr,
 			"PATH="+strings.Join([]string{filepath.Dir(binary), filepath.Dir(string(rclone)), os.Getenv("PATH")}, ":"),
 			"RCLONE_CONFIG=/dev/null", "RCLONE_CONFIG_S3_TYPE=s3", "RCLONE_CONFIG_S3_PROVIDER=Other", "AWS_CA_BUNDLE=",
-			"RCLONE_CONFIG_S3_ENDPOINT=http://"+s3Addr, "RCLONE_CONFIG_S3_ACCESS_KEY_ID=key", "RCLONE_CONFIG_S3_SECRET_ACCESS_KEY=secret")
+			"RCLONE_CONFIG_S3_ENDPOINT=http://"+s3Addr,
+			"RCLONE_CONFIG_S3_ACCESS_KEY_ID=key", "RCLONE_CONFIG_S3_SECRET_ACCESS_KEY=secret")
 		return cmd
 	}
 	run := func(script string) string {

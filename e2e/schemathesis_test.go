@@ -31,7 +31,8 @@ func TestSchemathesis(t *testing.T) {
 		seed, examples = randomSeed(t), 300
 	}
 	n := startSecuredNode(t)
-	cmd := exec.CommandContext(t.Context(), python, "-m", "schemathesis.cli", "--config-file", filepath.Join(dir, "schemathesis.toml"),
+	cmd := exec.CommandContext(t.Context(), python,
+		"-m", "schemathesis.cli", "--config-file", filepath.Join(dir, "schemathesis.toml"),
 		"run", n.url+"/openapi.json", "--tls-verify", n.caPEM, "--header", "Authorization: Bearer "+n.token,
 		"--seed", fmt.Sprint(seed), "--max-examples", fmt.Sprint(examples), "--no-color")
 	cmd.Dir = t.TempDir()

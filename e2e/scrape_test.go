@@ -41,7 +41,9 @@ func TestScrape(t *testing.T) {
 }
 
 func testScrape(t *testing.T, nodes []*server, startNodes func()) {
-	writer, err := quipuclient.New(quipuclient.Config{Servers: []string{"http://" + nodes[0].httpAddr}, Timeout: waitTimeout})
+	writer, err := quipuclient.New(quipuclient.Config{
+		Servers: []string{"http://" + nodes[0].httpAddr}, Timeout: waitTimeout,
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -61,10 +63,13 @@ func testScrape(t *testing.T, nodes []*server, startNodes func()) {
 	}
 	var histograms []string // more than a page
 	for i := range 400 {
-		histograms = append(histograms, fmt.Sprintf(`h_bucket{le="1",n="%d"}`, i), fmt.Sprintf(`h_bucket{le="+Inf",n="%d"}`, i),
+		histograms = append(histograms, fmt.Sprintf(`h_bucket{le="1",n="%d"}`, i),
+			fmt.Sprintf(`h_bucket{le="+Inf",n="%d"}`, i),
 			fmt.Sprintf(`h_count{n="%d"}`, i))
 	}
-	hostile := []string{"status/200", "user:1", `a{b="1",a="2"}`, `a{b="\"\\\n é"}`, "# TYPE x", `\`, "quipu_counter", "up", "a", "a_b"}
+	hostile := []string{
+		"status/200", "user:1", `a{b="1",a="2"}`, `a{b="\"\\\n é"}`, "# TYPE x", `\`, "quipu_counter", "up", "a", "a_b",
+	}
 	if err := increment(append(hostile, histograms...)...); err != nil {
 		t.Fatal(err)
 	}
@@ -106,5 +111,6 @@ func testScrape(t *testing.T, nodes []*server, startNodes func()) {
 	}
 	startNodes()
 	waitFor(t, "all series to be idle after the restart", func() error { return isIdle(nodes[0]) })
-	checkContains(t, scrape(nodes[0], "default/metrics"), "\nuser:1 1\n", fmt.Sprintf("\nh_count{n=\"399\"} %d\n", writes+1))
+	checkContains(t, scrape(nodes[0], "default/metrics"),
+		"\nuser:1 1\n", fmt.Sprintf("\nh_count{n=\"399\"} %d\n", writes+1))
 }

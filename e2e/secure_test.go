@@ -47,12 +47,18 @@ type secureCluster struct {
 
 // startSecureCluster uses the embedded store if db is zero.
 func startSecureCluster(t *testing.T, lb string, db database) *secureCluster {
-	c := &secureCluster{cluster: cluster{t: t}, dir: t.TempDir(), ca: testcert.NewAuthority(t), httpAddr: freeAddr(t), respAddr: freeAddr(t)}
+	c := &secureCluster{
+		cluster: cluster{t: t}, dir: t.TempDir(), ca: testcert.NewAuthority(t), httpAddr: freeAddr(t), respAddr: freeAddr(t),
+	}
 	c.authFile = filepath.Join(c.dir, "tokens.json")
 	c.files = c.issueCertificate(100)
 	var errs [2]error
-	c.monitorToken, errs[0] = auth.Create(c.authFile, auth.Token{Name: "monitor", Permission: auth.Read, Tenants: []string{"_node"}})
-	c.shopToken, errs[1] = auth.Create(c.authFile, auth.Token{Name: "shop", Permission: auth.Write, Tenants: []string{"shop"}})
+	c.monitorToken, errs[0] = auth.Create(c.authFile, auth.Token{
+		Name: "monitor", Permission: auth.Read, Tenants: []string{"_node"},
+	})
+	c.shopToken, errs[1] = auth.Create(c.authFile, auth.Token{
+		Name: "shop", Permission: auth.Write, Tenants: []string{"shop"},
+	})
 	if err := errors.Join(errs[:]...); err != nil {
 		t.Fatal(err)
 	}
@@ -162,7 +168,8 @@ func (c *secureCluster) redisCLI(id string) (int64, error) {
 // redisPy starts one process, so that its connection is open when a node is killed.
 func (c *secureCluster) redisPy() incrementer {
 	_, port, _ := net.SplitHostPort(c.respAddr)
-	cmd := exec.CommandContext(c.t.Context(), redisPyPython(c.t), "testdata/secure_client.py", port, c.files.CA, "redis-py")
+	cmd := exec.CommandContext(c.t.Context(), redisPyPython(c.t), "testdata/secure_client.py", port,
+		c.files.CA, "redis-py")
 	cmd.Env, cmd.Stderr = append(os.Environ(), "TOKEN="+c.shopToken), c.t.Output()
 	in, inErr := cmd.StdinPipe()
 	out, outErr := cmd.StdoutPipe()
@@ -208,7 +215,9 @@ func incrementUntilDone(ctx context.Context, t *testing.T, name string, incremen
 // balancer and on both kinds of store, while every node is killed in turn and the certificate is rotated.
 func TestSecureCluster(t *testing.T) {
 	t.Run("haproxy-raft", func(t *testing.T) { testSecureCluster(t, startSecureCluster(t, "haproxy", database{})) })
-	t.Run("nginx-bigtable", func(t *testing.T) { testSecureCluster(t, startSecureCluster(t, "nginx", tableStores["bigtable"](t))) })
+	t.Run("nginx-bigtable", func(t *testing.T) {
+		testSecureCluster(t, startSecureCluster(t, "nginx", tableStores["bigtable"](t)))
+	})
 }
 
 func testSecureCluster(t *testing.T, c *secureCluster) {
@@ -257,7 +266,8 @@ func testSecureCluster(t *testing.T, c *secureCluster) {
 		waitUntil(c.t, name+" to be rejected", func() bool {
 			_, err := increment("revoked")
 			text := fmt.Sprint(err)
-			return strings.Contains(text, "revoked") || strings.Contains(text, "NOAUTH") || strings.Contains(text, "AuthenticationError")
+			return strings.Contains(text, "revoked") || strings.Contains(text, "NOAUTH") ||
+				strings.Contains(text, "AuthenticationError")
 		})
 	}
 }
@@ -281,7 +291,8 @@ func (c *secureCluster) rotateCertificate() {
 // checkAdministration checks that quipu node status works through the load balancer, and that no process has
 // logged a token.
 func (c *secureCluster) checkAdministration() {
-	status := c.nodes[0].mustRun("node", "status", "n3", "--server", c.httpAddr, "--tls-ca", c.files.CA, "--token", c.monitorToken)
+	status := c.nodes[0].mustRun("node", "status", "n3", "--server", c.httpAddr,
+		"--tls-ca", c.files.CA, "--token", c.monitorToken)
 	checkContains(c.t, status, "  requests")
 	logs := c.balancerLog.String()
 	for _, n := range c.nodes {

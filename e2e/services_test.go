@@ -57,7 +57,8 @@ func serviceSetups(t *testing.T) []serviceSetup {
 	}
 	spring := serviceSetup{
 		name: "spring", heading: "Java", dir: "spring", source: "src/main/java/example/App.java",
-		install:     `source "$REPO/scripts/packages.sh"; require javac default-jdk-headless; require mvn maven; mvn -q -B package`,
+		install: `source "$REPO/scripts/packages.sh"; require javac default-jdk-headless; ` +
+			`require mvn maven; mvn -q -B package`,
 		statusRoute: "/status/{code}", unknownRoute: "/**",
 	}
 	springGRPC := spring
@@ -70,11 +71,13 @@ func serviceSetups(t *testing.T) []serviceSetup {
 	return []serviceSetup{express, fastAPI, netHTTP, spring, springGRPC, micrometer}
 }
 
-// TestGuideServices runs real services as the metrics guide says, and restarts them twice. Each process gets SIGTERM with
-// a request in flight, and Quipu's leader is killed just before the last export. The Services page must show every request.
+// TestGuideServices runs real services as the metrics guide says, and restarts them twice. Each
+// process gets SIGTERM with a request in flight, and Quipu's leader is killed just before the last
+// export. The Services page must show every request.
 func TestGuideServices(t *testing.T) {
 	l := newLocalCluster(t)
-	l.mustRun("up", "--detach", "--nodes", "3", "--lb", "haproxy", "--http-port", "0", "--resp-port", "0", "--peer-port", "0")
+	l.mustRun("up", "--detach", "--nodes", "3", "--lb", "haproxy", "--http-port", "0",
+		"--resp-port", "0", "--peer-port", "0")
 	origin := "http://" + l.status().HTTP
 	var services []*guideService
 	for _, setup := range serviceSetups(t) {
@@ -152,7 +155,8 @@ func newGuideService(t *testing.T, setup serviceSetup, dir, quipuURL string) *gu
 			t.Logf("output of %s:\n%s", s.name, s.output.String())
 		}
 	})
-	adapt := strings.NewReplacer("http://127.0.0.1:8080", quipuURL, "NAME=shop", "NAME="+s.name, "INTERVAL=10000", "INTERVAL=1000")
+	adapt := strings.NewReplacer("http://127.0.0.1:8080", quipuURL, "NAME=shop", "NAME="+s.name,
+		"INTERVAL=10000", "INTERVAL=1000")
 	s.script = adapt.Replace(metricsGuideBlocks(t, "Connect a service")[0])
 	return s
 }
@@ -290,7 +294,8 @@ func (s *guideService) sendRequests() {
 
 // beginRequest withholds the body of a request, which therefore stays in flight until finishRequest.
 func (s *guideService) beginRequest() {
-	s.inFlight = s.sendHeader("POST /echo", "Content-Type: application/octet-stream\r\nContent-Length: 1\r\nExpect: 100-continue\r\n")
+	s.inFlight = s.sendHeader("POST /echo",
+		"Content-Type: application/octet-stream\r\nContent-Length: 1\r\nExpect: 100-continue\r\n")
 	s.expect(s.inFlight, http.StatusContinue)
 }
 

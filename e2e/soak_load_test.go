@@ -83,7 +83,8 @@ func (st *soakTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 		if err != nil {
 			st.failedListings = append(st.failedListings, fmt.Sprintf("%s %s: %v", start.Format(time.TimeOnly), r.URL, err))
 		} else if resp.StatusCode != http.StatusOK {
-			st.failedListings = append(st.failedListings, fmt.Sprintf("%s %s: %s", start.Format(time.TimeOnly), r.URL, resp.Status))
+			st.failedListings = append(st.failedListings,
+				fmt.Sprintf("%s %s: %s", start.Format(time.TimeOnly), r.URL, resp.Status))
 		}
 	}
 	return resp, err
@@ -173,8 +174,9 @@ func newOpaqueKey() string {
 func (l *soakLoad) via(node int, tenant string) *quipuclient.Client {
 	node %= len(l.servers)
 	c, err := quipuclient.New(quipuclient.Config{
-		Servers: slices.Concat(l.servers[node:], l.servers[:node]), Tenant: tenant, HTTPClient: &http.Client{Transport: &l.transport},
-		Timeout: soakCallTimeout, AttemptTimeout: soakDeadline + 5*time.Second,
+		Servers: slices.Concat(l.servers[node:], l.servers[:node]), Tenant: tenant,
+		HTTPClient: &http.Client{Transport: &l.transport}, Timeout: soakCallTimeout,
+		AttemptTimeout: soakDeadline + 5*time.Second,
 		OnRetry: func(err error) {
 			l.retries.Add(1)
 			l.lastRetry.Store(&err)
@@ -188,7 +190,9 @@ func (l *soakLoad) via(node int, tenant string) *quipuclient.Client {
 
 // checkCounters lists the counters with the given prefix, and checks their values.
 func (l *soakLoad) checkCounters(node, tenant int, prefix string) error {
-	return l.checkValues(tenant, func() (map[string]int64, error) { return listInOrder(l.via(node, soakTenant(tenant)), prefix) })
+	return l.checkValues(tenant, func() (map[string]int64, error) {
+		return listInOrder(l.via(node, soakTenant(tenant)), prefix)
+	})
 }
 
 // checkValues checks that each counter from list includes the adds that were acknowledged before the call, and no
@@ -252,7 +256,9 @@ func (c *soakClient) next() bool {
 }
 
 // write sends a batch, and returns an error unless every operation succeeds with a result that is valid.
-func (c *soakClient) write(node int, ops []quipuclient.Op, valid func(i int, r quipuclient.Result) bool) ([]quipuclient.Result, error) {
+func (c *soakClient) write(
+	node int, ops []quipuclient.Op, valid func(i int, r quipuclient.Result) bool,
+) ([]quipuclient.Result, error) {
 	results, err := c.via(node, c.tenant).Batch(context.Background(), ops)
 	if err != nil {
 		return nil, fmt.Errorf("batch starting with %v %s: %w", ops[0].Kind, ops[0].Name, err)
@@ -284,7 +290,9 @@ func (c *soakClient) addAndReplay(tenant int, newID func() string) error {
 		var counters [soakBatchOps]int
 		for i := range counters {
 			counters[i] = rand.IntN(soakCounters)
-			op := quipuclient.Op{Kind: quipuclient.KindAdd, Name: soakCounter(counters[i]), Value: quipu.Int(1 + rand.Int64N(1000))}
+			op := quipuclient.Op{
+				Kind: quipuclient.KindAdd, Name: soakCounter(counters[i]), Value: quipu.Int(1 + rand.Int64N(1000)),
+			}
 			op.ID = newID()
 			if i%4 == 0 {
 				op.TTLMs = randomTTLMs(24*time.Hour, 30*24*time.Hour)
@@ -402,7 +410,8 @@ func (c *soakClient) createExpiring(name func(n int) string) error {
 			ttl := randomTTLMs(time.Second, soakMaxTTL)
 			ops[i] = quipuclient.Op{Kind: quipuclient.KindAdd, Name: name(n + i), Value: quipu.Int(1), TTLMs: ttl}
 		}
-		if _, err := c.write(c.node, ops, func(_ int, r quipuclient.Result) bool { return r.Value == quipu.Int(1) }); err != nil {
+		_, err := c.write(c.node, ops, func(_ int, r quipuclient.Result) bool { return r.Value == quipu.Int(1) })
+		if err != nil {
 			return err
 		}
 		c.expiring.Add(soakBatchOps)

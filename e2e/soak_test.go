@@ -41,8 +41,9 @@ const (
 	soakCleanupTime = 3 * time.Minute
 )
 
-// TestSoak runs three nodes on three Cassandra servers under a mixed load, and moves shards every minute. Counts must be
-// exact, listings must succeed, memory must stay bounded, and the size of the blobs must follow the live data.
+// TestSoak runs three nodes on three Cassandra servers under a mixed load, and moves shards every
+// minute. Counts must be exact, listings must succeed, memory must stay bounded, and the size of
+// the blobs must follow the live data.
 //
 // QUIPU_SOAK_DURATION sets the duration (default 30m), and QUIPU_SOAK_RATE the writes per second (default 2000).
 func TestSoak(t *testing.T) {
@@ -81,7 +82,8 @@ func TestSoak(t *testing.T) {
 		t.Errorf("%d listings failed while all nodes were running:\n%s", len(failures), strings.Join(failures, "\n"))
 	}
 	if warnings, limit := s.cassandraWarnings(), int(soakMaxWarningsPerMinute*duration.Minutes()); len(warnings) > limit {
-		t.Errorf("Cassandra logged %d warnings, want at most %d; the last is: %s", len(warnings), limit, warnings[len(warnings)-1])
+		t.Errorf("Cassandra logged %d warnings, want at most %d; the last is: %s",
+			len(warnings), limit, warnings[len(warnings)-1])
 	}
 }
 
@@ -105,7 +107,9 @@ type soakProgress struct {
 
 func startSoak(t *testing.T, rate int) *soak {
 	cfg := cassandratest.Config(t, 3)
-	s := &soak{session: cassandratest.Session(t, cfg), keyspace: cfg.Keyspace, cassandra: testserver.Shared(t, "cassandra", 3)}
+	s := &soak{
+		session: cassandratest.Session(t, cfg), keyspace: cfg.Keyspace, cassandra: testserver.Shared(t, "cassandra", 3),
+	}
 	db := cassandraAt(cfg)
 	db.init(t, "--shards", fmt.Sprint(soakShards))
 	s.tableCluster = &tableCluster{cluster: cluster{t: t}, shards: soakShards}
@@ -164,7 +168,8 @@ func (s *soak) moveShards(round int) {
 	defer s.load.transport.setInFault(false)
 	fault.inject(victim)
 	s.waitForOwners(others...)
-	s.logf("%s %s: its shards had new owners after %v", fault.name, victim.name, time.Since(start).Round(100*time.Millisecond))
+	s.logf("%s %s: its shards had new owners after %v",
+		fault.name, victim.name, time.Since(start).Round(100*time.Millisecond))
 	time.Sleep(3 * time.Second) // the new owners commit before a paused node continues
 	fault.recover(victim)
 	s.waitAllReady()
@@ -197,8 +202,10 @@ func (s *soak) report() {
 	l := s.load
 	previous, now := s.history[len(s.history)-1], soakProgress{time.Now(), l.writes.Load(), l.retries.Load()}
 	s.history = append(s.history, now)
-	s.logf("%.0f writes/s, %d retries, slowest %s; RSS %v MiB (peak %v); largest partition %s; disk %s; %d Cassandra warnings",
-		float64(now.writes-previous.writes)/now.time.Sub(previous.time).Seconds(), now.retries-previous.retries, l.transport.takeSlowest(),
+	s.logf("%.0f writes/s, %d retries, slowest %s; RSS %v MiB (peak %v); largest partition %s; "+
+		"disk %s; %d Cassandra warnings",
+		float64(now.writes-previous.writes)/now.time.Sub(previous.time).Seconds(),
+		now.retries-previous.retries, l.transport.takeSlowest(),
 		rss, peaks, formatSizes(partitions), formatSizes(disk), len(s.cassandraWarnings()))
 	if err := l.lastRetry.Swap(nil); err != nil {
 		s.logf("last retry: %v", *err)
@@ -262,7 +269,8 @@ func (s *soak) cassandraWarnings() (warnings []string) {
 			case strings.Contains(line, "Scanned over") && strings.Contains(line, "tombstone"):
 				s.t.Fatalf("%s: %s", path, line)
 			// Only checkBlobBytes reads more than one partition.
-			case strings.Contains(line, "tombstone") && strings.Contains(line, "WHERE id = "), strings.Contains(line, "Batch for"):
+			case strings.Contains(line, "tombstone") && strings.Contains(line, "WHERE id = "),
+				strings.Contains(line, "Batch for"):
 				warnings = append(warnings, line)
 			}
 		}
@@ -270,7 +278,8 @@ func (s *soak) cassandraWarnings() (warnings []string) {
 	return warnings
 }
 
-// checkBlobBytes logs the size of all blobs in the database, including orphans, and returns an error if it exceeds limit.
+// checkBlobBytes logs the size of all blobs in the database, including orphans, and returns an
+// error if it exceeds limit.
 func (s *soak) checkBlobBytes(limit int64) error {
 	var total int64
 	waitFor(s.t, "a scan of the blobs", func() error {
@@ -292,8 +301,10 @@ func (s *soak) checkBlobBytes(limit int64) error {
 // been killed and restarted. The expiring counters must disappear.
 func (s *soak) checkCounts() {
 	l := s.load
-	s.logf("%d writes, including %d replays and %d expiring counters; %d events; %d sets dropped; %d listings and scrapes; %d retries",
-		l.writes.Load(), l.replays.Load(), l.expiring.Load(), l.events.Load(), l.setsDropped.Load(), l.lists.Load(), l.retries.Load())
+	s.logf("%d writes, including %d replays and %d expiring counters; %d events; "+
+		"%d sets dropped; %d listings and scrapes; %d retries",
+		l.writes.Load(), l.replays.Load(), l.expiring.Load(), l.events.Load(), l.setsDropped.Load(),
+		l.lists.Load(), l.retries.Load())
 	expired := time.After(soakMaxTTL)
 	s.checkTenants("total/")
 	<-expired

@@ -150,7 +150,8 @@ func TestNewClusterID(t *testing.T) {
 	n.stop()
 
 	var info struct{ Cluster, NewCluster string }
-	if err := json.Unmarshal([]byte(n.mustRun("restore", backup, "--data", restored, "--node", n.name, "--json")), &info); err != nil {
+	err := json.Unmarshal([]byte(n.mustRun("restore", backup, "--data", restored, "--node", n.name, "--json")), &info)
+	if err != nil {
 		t.Fatal(err)
 	}
 	n.dir = restored
@@ -201,7 +202,8 @@ func startBalancer(t *testing.T, kind, cluster string, nodes []*server) *balance
 	}
 	dir := t.TempDir()
 	lb := &balancer{
-		t: t, kind: kind, addrs: map[string]string{"http": freeAddr(t), "resp": freeAddr(t)}, activePath: filepath.Join(dir, "active.conf"),
+		t: t, kind: kind, addrs: map[string]string{"http": freeAddr(t), "resp": freeAddr(t)},
+		activePath: filepath.Join(dir, "active.conf"),
 	}
 	args := []string{"balancer", kind, "--cluster", cluster, "--http", lb.addrs["http"], "--resp", lb.addrs["resp"]}
 	for _, n := range nodes {

@@ -97,11 +97,13 @@ func (l *localCluster) signalAndCheckRestart(node int, signal syscall.Signal, lo
 	})
 	for name, value := range restore.Before {
 		if restore.After[name] < value {
-			l.t.Errorf("%s: node counter %s: got %d after the restart, want at least %d", before.Name, name, restore.After[name], value)
+			l.t.Errorf("%s: node counter %s: got %d after the restart, want at least %d",
+				before.Name, name, restore.After[name], value)
 		}
 	}
 	l.t.Logf("%s, %v: %s; %d adds acknowledged while down; ready after %d ms; requests: %d before, %d after",
-		before.Name, signal, restore.ExitReason, ackedWhileDown, restore.DowntimeMs, restore.Before["requests"], restore.After["requests"])
+		before.Name, signal, restore.ExitReason, ackedWhileDown, restore.DowntimeMs,
+		restore.Before["requests"], restore.After["requests"])
 }
 
 // systemLoad sends adds through the load balancer at a fixed rate.
@@ -209,7 +211,9 @@ func (s *systemLoad) check() {
 	for i, n := range s.cluster.status().Nodes {
 		value := func(name string) int64 {
 			var counter struct{ Value int64 }
-			s.cluster.waitUntil("a read of "+name, func() bool { return s.cluster.getJSON(n.HTTP, "/v1/tenants/default/counters/"+name, &counter) })
+			s.cluster.waitUntil("a read of "+name, func() bool {
+				return s.cluster.getJSON(n.HTTP, "/v1/tenants/default/counters/"+name, &counter)
+			})
 			return counter.Value
 		}
 		total = 0
@@ -220,7 +224,8 @@ func (s *systemLoad) check() {
 			total += want
 		}
 		if got := value("plain"); got < s.plainAcknowledged || got > s.plainSent {
-			s.cluster.t.Errorf("plain on n%d: got %d, want %d (acknowledged) to %d (sent)", i+1, got, s.plainAcknowledged, s.plainSent)
+			s.cluster.t.Errorf("plain on n%d: got %d, want %d (acknowledged) to %d (sent)",
+				i+1, got, s.plainAcknowledged, s.plainSent)
 		}
 	}
 	s.cluster.t.Logf("%d adds with request IDs; %d of %d plain adds acknowledged", total, s.plainAcknowledged, s.plainSent)

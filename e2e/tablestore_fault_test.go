@@ -155,8 +155,9 @@ func (l *tenantLoad) stopAndCheck(n *server) {
 func newStrictClient(t *testing.T, s *server, tenant string) *quipuclient.Client {
 	t.Helper()
 	c, err := quipuclient.New(quipuclient.Config{
-		Servers: []string{"http://" + s.httpAddr}, Tenant: tenant, NoIDs: true, Timeout: waitTimeout, AttemptTimeout: waitTimeout,
-		OnRetry: func(err error) { t.Errorf("a request to %s failed: %v", s.name, err) },
+		Servers: []string{"http://" + s.httpAddr}, Tenant: tenant, NoIDs: true, Timeout: waitTimeout,
+		AttemptTimeout: waitTimeout,
+		OnRetry:        func(err error) { t.Errorf("a request to %s failed: %v", s.name, err) },
 	})
 	if err != nil {
 		t.Fatal(err)
@@ -246,7 +247,8 @@ func TestOversizedBatch(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			if j := slices.IndexFunc(results, func(r quipuclient.Result) bool { return r.Value != quipu.Int(int64(i+1)) }); j >= 0 {
+			j := slices.IndexFunc(results, func(r quipuclient.Result) bool { return r.Value != quipu.Int(int64(i+1)) })
+			if j >= 0 {
 				t.Errorf("%s: operation %d: got %+v, want the value %d", n.name, j, results[j], i+1)
 			}
 		}

@@ -56,7 +56,9 @@ func TestTableStoreSmallMemory(t *testing.T) {
 			s.kill()
 			s.start()
 		}
-		values := s.pipeline(names/step, func(i int) string { return fmt.Sprintf("INCRBY %0*d %d", quipu.MaxNameBytes, i*step, i*step) })
+		values := s.pipeline(names/step, func(i int) string {
+			return fmt.Sprintf("INCRBY %0*d %d", quipu.MaxNameBytes, i*step, i*step)
+		})
 		for i, got := range values {
 			if want := (round + 1) * i * step; got != want {
 				t.Fatalf("round %d, counter %d: got %d, want %d", round, i*step, got, want)
@@ -125,7 +127,8 @@ func TestTableStoreCommands(t *testing.T) {
 			t.Errorf("clock: got %v, want a rejection without retries", err)
 		}
 		checkContains(t, s.mustRun("node", "list"), "SHARDS", "n1", "alive", " 0-3 ")
-		s.waitForSamples(`quipu_shard_owned{shard="3"} 1`, `quipu_shard_commits_total{shard="."} [1-9].*`, `quipu_members{state="alive"} 1`)
+		s.waitForSamples(`quipu_shard_owned{shard="3"} 1`,
+			`quipu_shard_commits_total{shard="."} [1-9].*`, `quipu_members{state="alive"} 1`)
 
 		checkFinalFlush(t, s, 7)
 		if entries, err := os.ReadDir(s.dir); err != nil || len(entries) > 0 {

@@ -58,7 +58,9 @@ func TestTorture(t *testing.T) {
 		name := kind.name
 		if nem.rng.IntN(5) == 0 {
 			name += " + lossy network"
-			nem.network.setDefaultLink(link{loss: 0.02, duplication: 0.02, delay: time.Duration(nem.rng.IntN(10)) * time.Millisecond})
+			nem.network.setDefaultLink(link{
+				loss: 0.02, duplication: 0.02, delay: time.Duration(nem.rng.IntN(10)) * time.Millisecond,
+			})
 		}
 
 		start := time.Now()
@@ -307,7 +309,8 @@ func (nem *nemesis) damage(inject func(n *server, dir string)) {
 	nem.holdFault()
 	scrubs := metrics()["quipu_scrubs_total"] + 2 // the current round may have started before the damage
 	waitFor(nem.t, n.name+" to repair itself or pass a scrub", func() error {
-		if m := metrics(); m["quipu_corrupt"] == 0 && (m[lastRepairMetric] > lastRepair || m["quipu_scrubs_total"] >= scrubs) {
+		m := metrics()
+		if m["quipu_corrupt"] == 0 && (m[lastRepairMetric] > lastRepair || m["quipu_scrubs_total"] >= scrubs) {
 			return nil
 		}
 		return fmt.Errorf("output is:\n%s", n.out.String())

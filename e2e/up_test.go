@@ -113,7 +113,8 @@ func TestUpErrors(t *testing.T) {
 					t.Fatal(err)
 				}
 			}
-			if out, err := l.run(append([]string{"up"}, strings.Fields(c.args)...)...); err == nil || !strings.Contains(out, c.want) {
+			out, err := l.run(append([]string{"up"}, strings.Fields(c.args)...)...)
+			if err == nil || !strings.Contains(out, c.want) {
 				t.Errorf("got %v, want a failure with %q:\n%s", err, c.want, out)
 			}
 		})
@@ -122,7 +123,8 @@ func TestUpErrors(t *testing.T) {
 
 // TestUpSecondSignal checks that a second SIGTERM terminates quipu up during a graceful shutdown.
 func TestUpSecondSignal(t *testing.T) {
-	cmd := exec.Command(binary, "up", "--nodes", "1", "--lb", "none", "--http-port", "0", "--resp-port", "0", "--data", t.TempDir())
+	cmd := exec.Command(binary,
+		"up", "--nodes", "1", "--lb", "none", "--http-port", "0", "--resp-port", "0", "--data", t.TempDir())
 	cmd.Dir = t.TempDir()
 	out, err := cmd.StdoutPipe()
 	if err != nil {

@@ -37,7 +37,9 @@ func TestRollingUpgrade(t *testing.T) {
 	// In the new binary, an add to a field requires the new ledger version. The first node is upgraded first.
 	addToField := func() (int64, error) {
 		dial := func(_ context.Context, _, addr string) (net.Conn, error) { return c.nodes[0].dial(addr) }
-		client := redis.NewClient(&redis.Options{Addr: c.nodes[0].respAddr, Dialer: dial, DB: 1, MaxRetries: -1, ReadTimeout: waitTimeout})
+		client := redis.NewClient(&redis.Options{
+			Addr: c.nodes[0].respAddr, Dialer: dial, DB: 1, MaxRetries: -1, ReadTimeout: waitTimeout,
+		})
 		defer client.Close()
 		return client.HIncrBy(t.Context(), "views", "home", 1).Result()
 	}

@@ -171,12 +171,14 @@ func closeAndErase(t *testing.T, c *quipuclient.Client) (verify func(*testing.T,
 	return func(t *testing.T, c *quipuclient.Client) {
 		t.Helper()
 		results, _ := c.SendEvents(ctx, sent[0], quipu.Event{ID: "3", Name: "calls", Subject: "gone", Time: earlier},
-			quipu.Event{ID: "4", Name: "calls", Subject: "stays", Time: earlier.AddDate(0, 0, -5)}) // each result has its own error
+			// Each result has its own error.
+			quipu.Event{ID: "4", Name: "calls", Subject: "stays", Time: earlier.AddDate(0, 0, -5)})
 		usage, err := c.Usage(ctx, quipuclient.UsageQuery{Name: "calls", By: []string{"subject"}})
 		if err != nil {
 			t.Fatal(err)
 		}
-		if !results[0].Duplicate || rejectionReason(results[1].Err) != "erased" || rejectionReason(results[2].Err) != "closed" ||
+		if !results[0].Duplicate || rejectionReason(results[1].Err) != "erased" ||
+			rejectionReason(results[2].Err) != "closed" ||
 			len(usage.Rows) != 1 || usage.Rows[0].Subject != "stays" || usage.Rows[0].Value != quipu.Int(1) {
 			t.Errorf("got the results %+v and the rows %+v", results, usage.Rows)
 		}

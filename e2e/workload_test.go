@@ -165,7 +165,9 @@ func (wc *workloadClient) nextOp() (op store.Op, sendOnce bool) {
 	case p == 5:
 		return countOp(set), true
 	case p == 6 && wc.nodes[0].protocol == "http":
-		return store.Op{Kind: store.OpAddItem, Tenant: quipu.DefaultTenant, Name: set, Member: fmt.Sprint("i", wc.rng.IntN(50))}, false
+		return store.Op{
+			Kind: store.OpAddItem, Tenant: quipu.DefaultTenant, Name: set, Member: fmt.Sprint("i", wc.rng.IntN(50)),
+		}, false
 	default:
 		sendOnce = p < 9
 		return addOp(name, int64(1+wc.rng.IntN(3))), sendOnce

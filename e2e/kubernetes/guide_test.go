@@ -55,7 +55,8 @@ func newOperator(t *testing.T) *operator {
 			t.Log(out)
 		}
 		o.run("helm list --short | xargs -r helm uninstall",
-			"kubectl delete statefulset,deployment,cronjob,service,pdb --selector app.kubernetes.io/name=quipu", // of a rendered chart
+			// Of a rendered chart.
+			"kubectl delete statefulset,deployment,cronjob,service,pdb --selector app.kubernetes.io/name=quipu",
 			"kubectl delete job,pod,pvc,secret,configmap --all")
 	})
 	return o
@@ -129,7 +130,8 @@ func (o *operator) waitForOutput(script, pattern string) {
 func (o *operator) waitForVoters(n int) {
 	o.t.Helper()
 	o.run("kubectl rollout status statefulset/quipu")
-	o.waitForOutput("kubectl exec quipu-0 -- /quipu node list", fmt.Sprintf(`^NODE.*\n(\S+ +(leader|voter) +alive.*\n){%d}\n`, n))
+	o.waitForOutput("kubectl exec quipu-0 -- /quipu node list",
+		fmt.Sprintf(`^NODE.*\n(\S+ +(leader|voter) +alive.*\n){%d}\n`, n))
 }
 
 // setClusterID follows the guide's step after an installation.

@@ -84,7 +84,8 @@ func (l *load) during(name string, step func()) {
 	stop()
 	clients.Wait()
 	l.check(len(l.ids))
-	l.t.Logf("%s: took %.0f s, slowest write %.1f s, count %d", name, time.Since(start).Seconds(), l.slowest.Seconds(), len(l.ids))
+	l.t.Logf("%s: took %.0f s, slowest write %.1f s, count %d",
+		name, time.Since(start).Seconds(), l.slowest.Seconds(), len(l.ids))
 }
 
 func (l *load) check(want int) {
@@ -127,7 +128,8 @@ func (l *load) checkRestore(restore func()) {
 // checkCountInPod checks the count without the Service, whose address changes with each installation.
 func (l *load) checkCountInPod() {
 	l.t.Helper()
-	if got := l.run("kubectl exec -i quipu-0 -- /quipu get load --token-file /dev/stdin <root.token"); got != fmt.Sprint(len(l.ids)) {
+	got := l.run("kubectl exec -i quipu-0 -- /quipu get load --token-file /dev/stdin <root.token")
+	if got != fmt.Sprint(len(l.ids)) {
 		l.t.Errorf("got count %s, want %d", got, len(l.ids))
 	}
 }

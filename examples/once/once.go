@@ -1,7 +1,7 @@
 // Package once makes exactly-once writes to Quipu with go-redis. Copy this file into your project.
 //
-// Every attempt carries the same request ID, so the client's own retries are safe too. The functions retry for a minute,
-// or until the context is done. If they return an error, the write was applied at most once.
+// Every attempt carries the same request ID, so the client's own retries are safe too. The functions retry
+// for a minute, or until the context is done. If they return an error, the write was applied at most once.
 package once
 
 import (

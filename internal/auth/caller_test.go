@@ -26,7 +26,9 @@ func TestDeniedByDefault(t *testing.T) {
 	}
 	withoutAuth := auth.NewGuard(auth.Config{}).NewCaller("")
 	for _, c := range []*auth.Caller{login(t, authtest.New(t), "admin-all"), &withoutAuth} {
-		for _, rule := range []auth.Rule{0, 200, auth.RuleFor(0), auth.RuleFor(store.OpSweep), auth.RuleFor(store.OpEffects)} {
+		for _, rule := range []auth.Rule{
+			0, 200, auth.RuleFor(0), auth.RuleFor(store.OpSweep), auth.RuleFor(store.OpEffects),
+		} {
 			if code := c.Check(rule, "t"); code != quipu.CodeForbidden {
 				t.Errorf("rule %d: got %v, want forbidden", rule, code)
 			}
@@ -38,7 +40,9 @@ func TestTenantsMatchExactly(t *testing.T) {
 	f := authtest.New(t)
 	f.Put(auth.Token{Name: "a", Permission: auth.Admin, Tenants: []string{"shop", "*", "a"}})
 	c := login(t, f, "a")
-	for tenant, want := range map[string]bool{"shop": true, "*": true, "a": true, "": false, "sho": false, "shop2": false, "Shop": false} {
+	for tenant, want := range map[string]bool{
+		"shop": true, "*": true, "a": true, "": false, "sho": false, "shop2": false, "Shop": false,
+	} {
 		if got := c.Check(auth.TenantRead, tenant) == quipu.CodeOK; got != want {
 			t.Errorf("tenant %q: got allowed = %v, want %v", tenant, got, want)
 		}

@@ -57,7 +57,8 @@ func Create(path string, t Token) (secret string, err error) {
 	}
 	err = updateFile(path, func(tokens []Token) ([]Token, error) {
 		if indexOf(tokens, t.Name) >= 0 {
-			return nil, fmt.Errorf("%s already has a token named %q: choose another name, or revoke that token first", path, t.Name)
+			return nil, fmt.Errorf("%s already has a token named %q: choose another name, or revoke that token first",
+				path, t.Name)
 		}
 		return append(tokens, t), nil
 	})

@@ -51,7 +51,8 @@ func TestParseRejectsInvalidFiles(t *testing.T) {
 		{valid, secret, `invalid`},
 	} {
 		file := strings.Replace(valid, row.old, row.new, 1)
-		if _, err := Parse([]byte(file)); err == nil || !strings.Contains(err.Error(), row.want) || strings.Contains(err.Error(), secret[:30]) {
+		_, err := Parse([]byte(file))
+		if err == nil || !strings.Contains(err.Error(), row.want) || strings.Contains(err.Error(), secret[:30]) {
 			t.Errorf("%.200s: got error %v, want %q and no secret", file, err, row.want)
 		}
 	}

@@ -79,7 +79,8 @@ var ErrNoStreamModule = errors.New("the NGINX stream module is not installed (De
 func NGINXError(err error, output []byte) error {
 	err = fmt.Errorf("%w: %s", err, bytes.TrimSpace(output))
 	// The module is either not configured, or configured but its file cannot be loaded.
-	if bytes.Contains(output, []byte(`unknown directive "stream"`)) || bytes.Contains(output, []byte("ngx_stream_module.so")) {
+	if bytes.Contains(output, []byte(`unknown directive "stream"`)) ||
+		bytes.Contains(output, []byte("ngx_stream_module.so")) {
 		return fmt.Errorf("%w: %w", err, ErrNoStreamModule)
 	}
 	return err
@@ -102,12 +103,15 @@ func (c *Config) validate() error {
 	if len(c.Nodes) == 0 {
 		return errors.New("nodes: at least one node is required")
 	}
-	errs := []error{validateAddress("http", c.HTTP), validateAddress("resp", c.RESP), validateName("user", c.User), c.TLS.validate()}
+	errs := []error{
+		validateAddress("http", c.HTTP), validateAddress("resp", c.RESP), validateName("user", c.User), c.TLS.validate(),
+	}
 	if c.GRPC != "" {
 		errs = append(errs, validateAddress("grpc", c.GRPC))
 	}
 	if c.Cluster != "" && !clusterIDPattern.MatchString(c.Cluster) {
-		errs = append(errs, fmt.Errorf("cluster: %q is not 32 lowercase hexadecimal digits; copy the ID from quipu node list", c.Cluster))
+		errs = append(errs,
+			fmt.Errorf("cluster: %q is not 32 lowercase hexadecimal digits; copy the ID from quipu node list", c.Cluster))
 	}
 	names := make(map[string]bool)
 	for _, n := range c.Nodes {

@@ -65,7 +65,8 @@ func TestComposeConfig(t *testing.T) {
 	}
 	const path = "deploy/docker/haproxy.cfg"
 	if got, err := os.ReadFile(repo.Path(t, path)); err != nil || !bytes.Equal(got, want) {
-		t.Errorf("%s is not up to date (%v): go run ./cmd/quipu balancer haproxy --nodes n1,n2,n3 --insecure >%s", path, err, path)
+		t.Errorf("%s is not up to date (%v): go run ./cmd/quipu balancer haproxy --nodes n1,n2,n3 --insecure >%s",
+			path, err, path)
 	}
 }
 

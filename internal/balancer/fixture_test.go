@@ -131,7 +131,9 @@ func (n *fakeNode) start() {
 			return err
 		})
 	}
-	server := &http.Server{Handler: n, ConnState: func(c net.Conn, cs http.ConnState) { n.trackConn(c, cs != http.StateClosed) }}
+	server := &http.Server{Handler: n, ConnState: func(c net.Conn, cs http.ConnState) {
+		n.trackConn(c, cs != http.StateClosed)
+	}}
 	server.ErrorLog = slog.NewLogLogger(slog.DiscardHandler, slog.LevelDebug) // failed handshakes
 	server.Protocols = new(http.Protocols)
 	server.Protocols.SetHTTP1(true)

@@ -31,7 +31,8 @@ func (t *TLS) validate() error {
 		validateName("tls-server-name", t.ServerName),
 	}
 	if strings.Trim(t.ServerName, "0123456789.") == "" {
-		errs = append(errs, fmt.Errorf("tls-server-name: %q is not a DNS name; load balancers cannot verify IP addresses", t.ServerName))
+		errs = append(errs,
+			fmt.Errorf("tls-server-name: %q is not a DNS name; load balancers cannot verify IP addresses", t.ServerName))
 	}
 	return errors.Join(errs...)
 }
@@ -51,7 +52,8 @@ func (t *TLS) checkHAProxyKey() error {
 		return nil
 	}
 	if want := strings.TrimSuffix(t.CertFile, ".crt") + ".key"; t.KeyFile != want && t.KeyFile != t.CertFile {
-		return fmt.Errorf("tls-key: HAProxy requires the key to be in %s or in the certificate file, not in %s", want, t.KeyFile)
+		return fmt.Errorf("tls-key: HAProxy requires the key to be in %s or in the certificate file, not in %s",
+			want, t.KeyFile)
 	}
 	return nil
 }

@@ -75,7 +75,8 @@ func TestUntrustedNode(t *testing.T) {
 			}
 			if f.isHAProxy() {
 				poll.Until(t, "the health checks to fail", func() bool {
-					return f.serverState("http", "n1") == "DOWN" && f.serverState("http", "n2") == "DOWN" && f.serverState("http", "n3") == "UP" &&
+					return f.serverState("http", "n1") == "DOWN" && f.serverState("http", "n2") == "DOWN" &&
+						f.serverState("http", "n3") == "UP" &&
 						f.serverState("resp", "n1") == "DOWN" && f.serverState("resp", "n3") == "UP"
 				})
 			}
@@ -100,7 +101,9 @@ func TestUntrustedNode(t *testing.T) {
 func TestHeadersPassThrough(t *testing.T) {
 	forEachBalancerAndTLS(t, func(t *testing.T, f *fixture) {
 		const host = "quipu.example:8443"
-		want := map[string]string{"Authorization": "Bearer secret", "Origin": "https://" + host, "Sec-Fetch-Site": "same-origin"}
+		want := map[string]string{
+			"Authorization": "Bearer secret", "Origin": "https://" + host, "Sec-Fetch-Site": "same-origin",
+		}
 		for _, n := range f.nodes {
 			n.setHandler(func(_ http.ResponseWriter, r *http.Request) {
 				for name, value := range want {

@@ -30,9 +30,9 @@ const scrapePath = "/v1/tenants/a%2Fb/metrics?max_idle=1h"
 // The status is then 0.
 func isLostResponse(status int) bool { return status == http.StatusBadGateway || status == 0 }
 
-// TestLostResponse checks what happens when a node reads a request and closes the connection. The load
-// balancer must retry all reads, OTLP exports, events, reservations, quota batches, and writes that have an Idempotency-Key.
-// Other writes must be delivered only once.
+// TestLostResponse checks what happens when a node reads a request and closes the connection. The
+// load balancer must retry all reads, OTLP exports, events, reservations, quota batches, and writes
+// that have an Idempotency-Key. Other writes must be delivered only once.
 func TestLostResponse(t *testing.T) {
 	forEachBalancerAndTLS(t, func(t *testing.T, f *fixture) {
 		const path = "/v1/a%2Fb"
@@ -102,7 +102,9 @@ func TestNodeCrash(t *testing.T) {
 		defer stop()
 		var load sync.WaitGroup
 		var sent, failed atomic.Int64
-		for _, c := range []struct{ method, key string }{{"GET", ""}, {"POST", "k"}, {"PUT", "k"}, {"POST", ""}, {"PUT", ""}} {
+		for _, c := range []struct{ method, key string }{
+			{"GET", ""}, {"POST", "k"}, {"PUT", "k"}, {"POST", ""}, {"PUT", ""},
+		} {
 			for range 2 {
 				load.Go(func() {
 					for ctx.Err() == nil {
@@ -485,7 +487,9 @@ func TestSlowRequests(t *testing.T) {
 				{"POST", "/v1/batch", "k", io.MultiReader(strings.NewReader(large))}, // chunked
 			}
 			if f.isHAProxy() { // NGINX gives these the full timeout only on the second attempt
-				for _, path := range []string{"tenants", "tenants/t/counters", "tenants/t/sets/s/items", "tenants/t/hashes/h/fields"} {
+				for _, path := range []string{
+					"tenants", "tenants/t/counters", "tenants/t/sets/s/items", "tenants/t/hashes/h/fields",
+				} {
 					requests = append(requests, request{"GET", "/v1/" + path + "?limit=1", "", nil})
 				}
 				requests = append(requests, request{"DELETE", "/v1/nodes/n1", "k", nil})
@@ -606,7 +610,8 @@ func TestRESP(t *testing.T) {
 	})
 }
 
-// TestRESPDuringProbation checks that HAProxy keeps the RESP connections of a node on probation, but gives it no new ones.
+// TestRESPDuringProbation checks that HAProxy keeps the RESP connections of a node on probation,
+// but gives it no new ones.
 func TestRESPDuringProbation(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t, "haproxy")

@@ -62,8 +62,8 @@ func (c *backupCmd) Run(ctx context.Context) error {
 	return c.endpoint().explain(c.backUpFromAny(ctx, clients))
 }
 
-// checkSameCluster returns an error if the servers that respond belong to different clusters. Otherwise an old node that
-// returns after a restore could supply all further backups.
+// checkSameCluster returns an error if the servers that respond belong to different clusters.
+// Otherwise an old node that returns after a restore could supply all further backups.
 func (c *backupCmd) checkSameCluster(ctx context.Context, clients []*client.Client) error {
 	if len(clients) == 1 {
 		return nil
@@ -76,27 +76,33 @@ func (c *backupCmd) checkSameCluster(ctx context.Context, clients []*client.Clie
 			continue
 		}
 		if cluster != "" && nodes.Cluster != cluster {
-			return fmt.Errorf("%s belongs to cluster %s, but %s belongs to cluster %s; list only one cluster's nodes in --server",
+			return fmt.Errorf("%s belongs to cluster %s, but %s belongs to cluster %s; "+
+				"list only one cluster's nodes in --server",
 				server, cluster, cl.Servers()[0], nodes.Cluster)
 		}
 		server, cluster = cl.Servers()[0], nodes.Cluster
 	}
 	if c.unchecked != "" && cluster != "" && c.Cluster == "" {
-		fmt.Fprintf(os.Stderr, "warning: %s does not respond, so cluster %s may not be the current one; use --cluster\n", c.unchecked, cluster)
+		fmt.Fprintf(os.Stderr, "warning: %s does not respond, so cluster %s may not be the current one; use --cluster\n",
+			c.unchecked, cluster)
 	}
 	return nil
 }
 
-// checkNotReplaced guards against old nodes that return after a restore while the new cluster is down. Their data would become
-// the latest backup. It only warns if all servers agree on the cluster, because unrelated clusters may share a directory.
+// checkNotReplaced guards against old nodes that return after a restore while the new cluster is
+// down. Their data would become the latest backup. It only warns if all servers agree on the
+// cluster, because unrelated clusters may share a directory.
 func (c *backupCmd) checkNotReplaced(cluster string) error {
 	successor, err := backupfile.Dir(c.Dir).Successor(cluster)
 	if err != nil || successor.Path == "" {
 		return err
 	}
-	doubt := fmt.Sprintf("cluster %s may have been replaced by the cluster of the later backup %s", cluster, successor.Path)
+	doubt := fmt.Sprintf("cluster %s may have been replaced by the cluster of the later backup %s",
+		cluster, successor.Path)
 	if c.unchecked != "" {
-		return sourceError{fmt.Errorf("%s, and %s does not respond; list only current, running nodes in --server", doubt, c.unchecked)}
+		return sourceError{
+			fmt.Errorf("%s, and %s does not respond; list only current, running nodes in --server", doubt, c.unchecked),
+		}
 	}
 	fmt.Fprintln(os.Stderr, "warning:", doubt)
 	return nil
@@ -176,7 +182,8 @@ func (c *backupCmd) addToDir(ctx context.Context, cl *client.Client) error {
 			return "", fmt.Errorf("verify the backup: %w", err)
 		}
 		if info.ID == "" {
-			fmt.Fprintln(os.Stderr, "warning: the cluster could not record the backup's ID, so --keep will never delete this backup")
+			fmt.Fprintln(os.Stderr,
+				"warning: the cluster could not record the backup's ID, so --keep will never delete this backup")
 		}
 		added, err = dir.Entry(info.Cluster, start)
 		return added.Path, err
@@ -185,7 +192,8 @@ func (c *backupCmd) addToDir(ctx context.Context, cl *client.Client) error {
 		return err
 	}
 
-	// From here on, a failure must not fail the command. A scheduler would retry, and each retry would displace an older backup.
+	// From here on, a failure must not fail the command. A scheduler would retry, and each retry would
+	// displace an older backup.
 	if err := c.call(ctx, cl, http.MethodPost, "/v1/backup/verified", new(json.RawMessage)); err != nil {
 		fmt.Fprintln(os.Stderr, "warning: the backup is good, but the cluster could not record its time:", err)
 	}
@@ -205,7 +213,8 @@ func (c *backupCmd) addToDir(ctx context.Context, cl *client.Client) error {
 // save downloads a backup to a temporary file whose path matches pattern. It then renames the file to the path that
 // accept returns. An interrupted or corrupt backup therefore never appears under its final name.
 func (c *backupCmd) save(
-	ctx context.Context, cl *client.Client, pattern string, accept func(*os.File, backupfile.Info) (path string, err error),
+	ctx context.Context, cl *client.Client, pattern string,
+	accept func(*os.File, backupfile.Info) (path string, err error),
 ) error {
 	temp, err := os.CreateTemp(filepath.Dir(pattern), filepath.Base(pattern))
 	if err != nil {
@@ -282,7 +291,8 @@ func (c *backupCmd) checkHeader(ctx context.Context, backup io.Reader) (io.Reade
 		return nil, err
 	}
 	if header.Cluster != c.Cluster {
-		return nil, fmt.Errorf("the backup is of cluster %s, but --cluster is %s; check which is the current one", header.Cluster, c.Cluster)
+		return nil, fmt.Errorf("the backup is of cluster %s, but --cluster is %s; check which is the current one",
+			header.Cluster, c.Cluster)
 	}
 	return io.MultiReader(&consumed, backup), nil
 }

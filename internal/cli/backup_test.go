@@ -34,7 +34,8 @@ func httpGet(t *testing.T, url string) []byte {
 
 func lastBackupTime(t *testing.T, addr string) int64 {
 	t.Helper()
-	match := regexp.MustCompile(`(?m)^quipu_last_backup_timestamp_seconds (.*)`).FindSubmatch(httpGet(t, "http://"+addr+"/metrics"))
+	match := regexp.MustCompile(`(?m)^quipu_last_backup_timestamp_seconds (.*)`).FindSubmatch(httpGet(t,
+		"http://"+addr+"/metrics"))
 	if match == nil {
 		t.Fatal("the metric is missing")
 	}
@@ -78,7 +79,9 @@ func TestBackupToDirectory(t *testing.T) {
 	}
 	expectExit(t, "verify "+listed[1], 0, "default: 1 counters (sum 7)")
 
-	for _, args := range []string{"", "file --dir " + dir, "file --keep 1", "file --list", "--keep=-1 --dir " + dir, `--dir ""`} {
+	for _, args := range []string{
+		"", "file --dir " + dir, "file --keep 1", "file --list", "--keep=-1 --dir " + dir, `--dir ""`,
+	} {
 		run(t, "backup "+args, exitUsage)
 	}
 	expectExit(t, "backup --dir "+dir+"/unmounted", exitFailure, "no such file")
@@ -141,7 +144,8 @@ func TestBackupTriesEachServer(t *testing.T) {
 	defer hung.Close()
 	addr := startNode(t)
 	servers := strings.Join([]string{"127.0.0.1:1", unready.URL, hung.URL, addr}, ",")
-	expectExit(t, "backup --timeout 3s --stall-timeout 3s --dir "+t.TempDir()+" --server "+servers, 0, "trying the next server")
+	expectExit(t, "backup --timeout 3s --stall-timeout 3s --dir "+t.TempDir()+" --server "+servers,
+		0, "trying the next server")
 	if lastBackupTime(t, addr) == 0 {
 		t.Error("the time of the backup was not recorded")
 	}
@@ -174,7 +178,8 @@ func TestBackupStartsOver(t *testing.T) {
 func TestBackupRejectsTwoClusters(t *testing.T) {
 	old, current := startNode(t), startNode(t)
 	dir, want := olderBackups(t, httpGet(t, "http://"+old+"/v1/backup"))
-	expectExit(t, fmt.Sprintf("backup --keep 1 --dir %s --server %s,127.0.0.1:1,%s", dir, old, current), exitFailure, "one cluster's nodes")
+	expectExit(t, fmt.Sprintf("backup --keep 1 --dir %s --server %s,127.0.0.1:1,%s", dir, old, current),
+		exitFailure, "one cluster's nodes")
 	if got, _ := filepath.Glob(dir + "/*"); !slices.Equal(got, want) {
 		t.Errorf("got files %q, want %q", got, want)
 	}

@@ -85,7 +85,9 @@ func (c *balancerCmd) Run(ctx context.Context) error {
 		return err
 	}
 
-	w := balancer.NGINXWatcher{Config: b, Path: c.Watch, Reload: c.reload, Logger: slog.New(slog.NewTextHandler(os.Stderr, nil))}
+	w := balancer.NGINXWatcher{
+		Config: b, Path: c.Watch, Reload: c.reload, Logger: slog.New(slog.NewTextHandler(os.Stderr, nil)),
+	}
 	if w.TLS, err = trustFor(b.TLS).tlsConfig(); err != nil {
 		return &exitError{exitUsage, err}
 	}

@@ -32,7 +32,9 @@ func TestHelp(t *testing.T) {
 		t.Errorf("got\n%s\nwant at most 48 lines", help)
 	}
 	help := strings.Join(strings.Fields(run(t, "serve --help", 0)), " ")
-	for _, want := range []string{"Storage: --data=DIR", "--segment=SIZE", "(default: 64MiB). [$QUIPU_SEGMENT]", "24h for a new cluster"} {
+	for _, want := range []string{
+		"Storage: --data=DIR", "--segment=SIZE", "(default: 64MiB). [$QUIPU_SEGMENT]", "24h for a new cluster",
+	} {
 		if !strings.Contains(help, want) {
 			t.Errorf("got %q, want it to contain %q", help, want)
 		}
@@ -52,7 +54,8 @@ func TestFlagsAreDocumented(t *testing.T) {
 			if help := formatValueHelp(flag.Value); !flag.Required && strings.Count(help, "(default: ") != 1 {
 				t.Errorf("%s: got help %q, want one default", name, help)
 			}
-			if want := "QUIPU_" + strings.ToUpper(strings.ReplaceAll(flag.Name, "-", "_")); len(flag.Envs) > 0 && flag.Envs[0] != want {
+			want := "QUIPU_" + strings.ToUpper(strings.ReplaceAll(flag.Name, "-", "_"))
+			if len(flag.Envs) > 0 && flag.Envs[0] != want {
 				t.Errorf("%s: got variable %s, want %s", name, flag.Envs[0], want)
 			}
 		}

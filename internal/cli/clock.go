@@ -62,7 +62,8 @@ func (c *clockResetCmd) Run(ctx context.Context, cl *client.Client) error {
 		return err
 	}
 	warnIfLocalClockDiffers(clock.WallTime)
-	question := fmt.Sprintf("Set log time from %s to %s?", clock.LogTime.Format(timeLayout), clock.WallTime.Format(timeLayout))
+	question := fmt.Sprintf("Set log time from %s to %s?",
+		clock.LogTime.Format(timeLayout), clock.WallTime.Format(timeLayout))
 	if gap := clock.WallTime.Sub(clock.LogTime); gap > time.Second {
 		question += " Everything that expires in between will be deleted."
 	}

@@ -76,7 +76,9 @@ func TestFractions(t *testing.T) {
 func TestInvalidNames(t *testing.T) {
 	startNode(t)
 	expectOutput(t, "items add caf\ufffd", "1")
-	for _, args := range []string{"get \x02", "add \x02", "items add a \x02", "items remove a --set \x02", "items count --set \x02"} {
+	for _, args := range []string{
+		"get \x02", "add \x02", "items add a \x02", "items remove a --set \x02", "items count --set \x02",
+	} {
 		if got := run(t, args, exitFailure); !strings.Contains(got, "control") || strings.Contains(got, "operation") {
 			t.Errorf("quipu %q: got %q, want an error about the argument, and not about a batch", args, got)
 		}
@@ -162,7 +164,8 @@ func TestVerifyBackup(t *testing.T) {
 	run(t, "tenant delete shop --yes", 0)
 	path := filepath.Join(t.TempDir(), "backup.tar")
 	run(t, "backup "+path, 0)
-	if out := run(t, "verify "+path, 0); !strings.Contains(out, "default: 1 counters (sum 7)") || strings.Contains(out, "shop") {
+	out := run(t, "verify "+path, 0)
+	if !strings.Contains(out, "default: 1 counters (sum 7)") || strings.Contains(out, "shop") {
 		t.Errorf("got %q, want a summary of the default tenant only", out)
 	}
 	expectExit(t, "verify --json "+path, 0, `"requestIds": 3`)
@@ -235,7 +238,8 @@ func TestServerAddress(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, args := range []string{
-		"add hits", "health", "tenant list", "node list", "node list --json", "node status", "node status n1", "backup file", "import " + log,
+		"add hits", "health", "tenant list", "node list", "node list --json", "node status",
+		"node status n1", "backup file", "import " + log,
 		"bench --duration 50ms --connections 2", "bench --duration 50ms --connections 2 --api resp",
 	} {
 		run(t, args+" --server "+unreachable+","+addr, 0)
@@ -260,7 +264,9 @@ func TestAddressInUse(t *testing.T) {
 // TestEmptyTenant checks that an unset shell variable does not select the default tenant.
 func TestEmptyTenant(t *testing.T) {
 	startNode(t)
-	for _, args := range []string{"add hits", "delete hits", "usage erase ann", "usage close 2020-01-01", "import -", "bench"} {
+	for _, args := range []string{
+		"add hits", "delete hits", "usage erase ann", "usage close 2020-01-01", "import -", "bench",
+	} {
 		expectExit(t, args+` --tenant ""`, exitUsage, "tenant")
 	}
 	t.Setenv("QUIPU_TENANT", "")

@@ -115,7 +115,8 @@ func (f *configFile) checkKeys(mapping *yaml.Node) error {
 	for entry := range slices.Chunk(mapping.Content, 2) {
 		key, value := entry[0], entry[1]
 		if first, ok := lines[key.Value]; ok {
-			errs = append(errs, fmt.Errorf("%s:%d: duplicate of the key on line %d; remove one of them", f.path, key.Line, first))
+			errs = append(errs,
+				fmt.Errorf("%s:%d: duplicate of the key on line %d; remove one of them", f.path, key.Line, first))
 		}
 		lines[key.Value] = key.Line
 		if value.Kind == yaml.MappingNode {

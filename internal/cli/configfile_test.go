@@ -98,7 +98,8 @@ func TestConfigSetsEveryFlag(t *testing.T) {
 		for _, value := range append(flag.EnumSlice(), file, "true", "7", "7s", "7GiB", "a=7") {
 			parser, _ := newParserFor(new(serveOnly))
 			want, err := parser.Parse([]string{"serve", "--" + flag.Name + "=" + value})
-			if err != nil || value == "" || reflect.DeepEqual(want.Selected().Flags[i].Target.Interface(), flag.Target.Interface()) {
+			if err != nil || value == "" ||
+				reflect.DeepEqual(want.Selected().Flags[i].Target.Interface(), flag.Target.Interface()) {
 				continue
 			}
 			expectSameFlags(t, flag.Name+": "+value, nil, want.Args[1:])
@@ -205,6 +206,7 @@ func TestExampleConfig(t *testing.T) {
 	text := regexp.MustCompile(`(?m)^#([a-z]|  )`).ReplaceAllString(string(example), "$1")
 	text = regexp.MustCompile(`/etc/quipu/\S+`).ReplaceAllString(text, repo.Path(t, "go.mod")) // files must exist
 	if command, err = parseServe(t, text); err != nil || len(selectedServe(command).Join) != 2 {
-		t.Errorf("with the optional settings: got error %v and --join %v, want two addresses", err, selectedServe(command).Join)
+		t.Errorf("with the optional settings: got error %v and --join %v, want two addresses",
+			err, selectedServe(command).Join)
 	}
 }

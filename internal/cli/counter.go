@@ -47,7 +47,8 @@ func (c *getCmd) Run(ctx context.Context, cl *client.Client) error {
 	op := client.Op{Kind: client.KindGet, Name: c.Name}
 	result, err := runOp(ctx, cl, op)
 	if errors.Is(err, quipu.ErrWrongKind) {
-		return fmt.Errorf("%q is not a counter: read a hash with quipu hash get, or a set with quipu items list --set", c.Name)
+		return fmt.Errorf("%q is not a counter: read a hash with quipu hash get, or a set with quipu items list --set",
+			c.Name)
 	}
 	if err != nil {
 		return err

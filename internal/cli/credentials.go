@@ -100,9 +100,9 @@ func (e endpoint) clientConfig() (client.Config, error) {
 	return client.Config{Servers: e.servers, Token: token, TLS: tlsConfig}, nil
 }
 
-// newClient returns a client with the endpoint's servers and credentials, and config's other settings. Unlike
-// client.New, it rejects an empty tenant or server list. An unset shell variable therefore cannot make a command such as
-// erase act on a default.
+// newClient returns a client with the endpoint's servers and credentials, and config's other
+// settings. Unlike client.New, it rejects an empty tenant or server list. An unset shell variable
+// therefore cannot make a command such as erase act on a default.
 func (e endpoint) newClient(config client.Config) (*client.Client, error) {
 	if err := quipu.ValidateTenant(config.Tenant); err != nil {
 		return nil, &exitError{exitUsage, err}

@@ -30,7 +30,9 @@ type secureFiles struct {
 func newSecureFiles(t *testing.T) secureFiles {
 	dir := t.TempDir()
 	f := secureFiles{
-		Files:    testcert.NewAuthority(t).WriteFiles(t, dir, func(c *x509.Certificate) { c.DNSNames = []string{"quipu.test"} }),
+		Files: testcert.NewAuthority(t).WriteFiles(t, dir, func(c *x509.Certificate) {
+			c.DNSNames = []string{"quipu.test"}
+		}),
 		authFile: filepath.Join(dir, "tokens.json"), admin: filepath.Join(dir, "admin"), reader: filepath.Join(dir, "reader"),
 	}
 	for path, token := range map[string]auth.Token{
@@ -70,7 +72,9 @@ func TestCredentials(t *testing.T) {
 	}
 	const bench = "bench --duration 50ms --connections 2"
 	ca, admin := " --tls-ca "+f.CA, " --token-file "+f.admin
-	for _, args := range []string{"add hits", "clock status", "node list", "backup file", "import " + log, bench, bench + " --api resp"} {
+	for _, args := range []string{
+		"add hits", "clock status", "node list", "backup file", "import " + log, bench, bench + " --api resp",
+	} {
 		run(t, args+ca+admin, 0)
 		expectExit(t, args+ca, exitFailure, "pass a token in QUIPU_TOKEN")
 		expectExit(t, args+admin+" --tls-ca "+other.CA, exitNoServer, "pass the CA")
@@ -88,8 +92,9 @@ func TestCredentials(t *testing.T) {
 	// The log has no new lines, so only the initial check can reject the token.
 	expectExit(t, "import "+log+" --token-file "+f.reader, exitFailure, "admin permission for the tenant")
 	for args, code := range map[string]int{
-		"get hits": exitFailure, "get hits --token-file " + wrong: exitUsage, "get hits --server https://:" + wrong + "@" + addr: exitUsage,
-		"get hits --token x" + admin: exitUsage, "get --help": 0,
+		"get hits": exitFailure, "get hits --token-file " + wrong: exitUsage,
+		"get hits --server https://:" + wrong + "@" + addr: exitUsage,
+		"get hits --token x" + admin:                       exitUsage, "get --help": 0,
 	} {
 		if out := run(t, args, code); strings.Contains(out, wrong) {
 			t.Errorf("quipu %s: the output contains the token: %s", args, out)
@@ -156,10 +161,12 @@ func TestUpRejectsSecurity(t *testing.T) {
 	}
 }
 
-// TestTLSRemedyAfterRetries covers HAProxy, which closes a plain connection to a TLS port. The client then retries until
-// its context ends, but the server has not hung.
+// TestTLSRemedyAfterRetries covers HAProxy, which closes a plain connection to a TLS port. The
+// client then retries until its context ends, but the server has not hung.
 func TestTLSRemedyAfterRetries(t *testing.T) {
-	closing := httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) }))
+	closing := httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {
+		panic(http.ErrAbortHandler)
+	}))
 	defer closing.Close()
 	secure := httptest.NewTLSServer(nil)
 	defer secure.Close()

@@ -132,12 +132,14 @@ func (f *bigtableFlags) database() (*database, error) {
 			"and --bigtable-instance (QUIPU_BIGTABLE_INSTANCE)")
 	}
 	cfg := bigtable.Config{
-		Project: f.Project, Instance: f.Instance, Table: f.Table, AppProfile: f.AppProfile, Emulator: os.Getenv("BIGTABLE_EMULATOR_HOST"),
+		Project: f.Project, Instance: f.Instance, Table: f.Table, AppProfile: f.AppProfile,
+		Emulator: os.Getenv("BIGTABLE_EMULATOR_HOST"),
 	}
 	return &database{
 		Database: node.Database{
-			Kind: "Bigtable", Location: "bigtable/" + f.Project + "/" + f.Instance + "/" + f.Table, Durability: "committed in one cluster",
-			Open: func(ctx context.Context) (table.Table, error) { return bigtable.Open(ctx, cfg) },
+			Kind: "Bigtable", Location: "bigtable/" + f.Project + "/" + f.Instance + "/" + f.Table,
+			Durability: "committed in one cluster",
+			Open:       func(ctx context.Context) (table.Table, error) { return bigtable.Open(ctx, cfg) },
 		},
 		init: func(ctx context.Context, l table.Layout, acceptCopy bool) error {
 			cfg.AcceptCopy = acceptCopy
@@ -156,7 +158,8 @@ type embeddedStoreFlag struct {
 // requireEmbeddedStore returns a usage error with the remedy if a table store is selected.
 func (f *embeddedStoreFlag) requireEmbeddedStore(remedy string) error {
 	if f.Store != "raft" {
-		return usageErrorf("--store (QUIPU_STORE) is %s, but this command works only on the embedded store; %s", f.Store, remedy)
+		return usageErrorf("--store (QUIPU_STORE) is %s, but this command works only on the embedded store; %s",
+			f.Store, remedy)
 	}
 	return nil
 }

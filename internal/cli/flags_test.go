@@ -13,13 +13,17 @@ import (
 // TestByteSize checks that sizes accept binary and decimal units, and reject negative, overflowing
 // and malformed values.
 func TestByteSize(t *testing.T) {
-	for text, want := range map[string]byteSize{"4096": 4096, "256MiB": 256 << 20, "1.5 gib": 3 << 29, "2MB": 2e6, "7EiB": 7 << 60} {
+	for text, want := range map[string]byteSize{
+		"4096": 4096, "256MiB": 256 << 20, "1.5 gib": 3 << 29, "2MB": 2e6, "7EiB": 7 << 60,
+	} {
 		var got byteSize
 		if err := got.UnmarshalText([]byte(text)); err != nil || got != want {
 			t.Errorf("%q: got %d, %v, want %d", text, got, err, want)
 		}
 	}
-	for _, text := range []string{"", "0", "0.5", "-1", "-1MiB", "8EiB", "99EiB", "9223372036854775808", "MiB", "1XB", "1,5GiB"} {
+	for _, text := range []string{
+		"", "0", "0.5", "-1", "-1MiB", "8EiB", "99EiB", "9223372036854775808", "MiB", "1XB", "1,5GiB",
+	} {
 		var got byteSize
 		if err := got.UnmarshalText([]byte(text)); err == nil {
 			t.Errorf("%q: got %d, want an error", text, got)
@@ -30,7 +34,9 @@ func TestByteSize(t *testing.T) {
 // TestInvalidFlags checks that invalid values are usage errors that name the problem.
 func TestDurationFlags(t *testing.T) {
 	const day = 24 * time.Hour
-	for text, want := range map[string]time.Duration{"1.5h": 90 * time.Minute, "35d": 35 * day, "1d12h": 36 * time.Hour, "5": 0, "1.5d": 0} {
+	for text, want := range map[string]time.Duration{
+		"1.5h": 90 * time.Minute, "35d": 35 * day, "1d12h": 36 * time.Hour, "5": 0, "1.5d": 0,
+	} {
 		parser, err := newParser()
 		if err != nil {
 			t.Fatal(err)

@@ -16,7 +16,9 @@ type hashCmd struct {
 type hashListCmd struct{ tenantFlags }
 
 func (c *hashListCmd) Run(ctx context.Context, cl *client.Client) error {
-	return printAll(c.JSON, cl.Hashes(ctx, ""), func(h quipu.Hash) string { return fmt.Sprintf("%d\t%s", h.Count, h.Name) })
+	return printAll(c.JSON, cl.Hashes(ctx, ""), func(h quipu.Hash) string {
+		return fmt.Sprintf("%d\t%s", h.Count, h.Name)
+	})
 }
 
 type hashGetCmd struct {
@@ -25,5 +27,7 @@ type hashGetCmd struct {
 }
 
 func (c *hashGetCmd) Run(ctx context.Context, cl *client.Client) error {
-	return printAll(c.JSON, cl.Fields(ctx, c.Name, ""), func(f quipu.Field) string { return fmt.Sprintf("%v\t%s", f.Value, f.Name) })
+	return printAll(c.JSON, cl.Fields(ctx, c.Name, ""), func(f quipu.Field) string {
+		return fmt.Sprintf("%v\t%s", f.Value, f.Name)
+	})
 }

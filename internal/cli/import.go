@@ -41,7 +41,8 @@ If the server requires a token, it must have the admin permission for the tenant
 A log is recognized by its content. No line is counted twice, even if you import the log again after it
 was renamed or compressed, run several importers at once, or kill the importer or the server.
 
-These formats are detected, also inside CRI, Docker json-file and syslog lines: ` + strings.Join(accesslog.FormatNames(), ", ") + `.
+These formats are detected, also inside CRI, Docker json-file and syslog lines: ` +
+		strings.Join(accesslog.FormatNames(), ", ") + `.
 If a log does not match its format, the import fails without counting it.`
 }
 
@@ -189,10 +190,12 @@ func (c *importCmd) report(file string, s accesslog.Summary, elapsed time.Durati
 		fmt.Printf("%s: imported up to byte %d (source %s)\n", file, s.Offset, s.Source)
 	}
 	if s.Undated > 0 {
-		fmt.Printf("%s: %d requests have no usable time; they count in the totals, but not in the usage history\n", file, s.Undated)
+		fmt.Printf("%s: %d requests have no usable time; they count in the totals, but not in the usage history\n",
+			file, s.Undated)
 	}
 	if s.Closed > 0 {
-		fmt.Printf("%s: %d requests are in a closed period; they count in the totals, but not in the usage history\n", file, s.Closed)
+		fmt.Printf("%s: %d requests are in a closed period; they count in the totals, but not in the usage history\n",
+			file, s.Closed)
 	}
 	if s.LeftBytes > 0 {
 		fmt.Printf("%s: skipped a final line of %d bytes that has no newline and may be incomplete; "+

@@ -110,7 +110,8 @@ func (l *eventLoader) load(ctx context.Context, input io.Reader) error {
 	}
 	switch err := lines.Err(); {
 	case errors.Is(err, bufio.ErrTooLong):
-		return fmt.Errorf("stopped at line %d: a line must be shorter than %d KiB, and have one event", number, maxEventLineBytes>>10)
+		return fmt.Errorf("stopped at line %d: a line must be shorter than %d KiB, and have one event",
+			number, maxEventLineBytes>>10)
 	case err != nil:
 		return fmt.Errorf("stopped at line %d: %w", number, err)
 	case l.totals.Rejected+l.totals.Unknown > 0:
@@ -176,7 +177,8 @@ func (l *eventLoader) flush(ctx context.Context) error {
 	return failure
 }
 
-// record adds the result of a line's event to the totals. It returns an error if the request failed, and not only the event.
+// record adds the result of a line's event to the totals. It returns an error if the request
+// failed, and not only the event.
 func (l *eventLoader) record(line int, result client.EventResult) error {
 	rejection, rejected := errors.AsType[*client.EventError](admin.LastFailure(result.Err))
 	switch {

@@ -63,7 +63,8 @@ func TestLoad(t *testing.T) {
 
 	const good = `{"id":"a",NOW,"name":"other"}`
 	expectOutput(t, "usage load "+writeEvents(t, good), "1 accepted, 0 duplicates, 0 rejected")
-	expectExit(t, "usage load "+writeEvents(t, "", strings.Repeat("x", maxEventLineBytes)), exitFailure, "stopped at line 2: a line must")
+	expectExit(t, "usage load "+writeEvents(t, "", strings.Repeat("x", maxEventLineBytes)),
+		exitFailure, "stopped at line 2: a line must")
 	expectExit(t, "usage load --tenant _node "+writeEvents(t, "", good), exitFailure, "stopped at line 2")
 	expectExit(t, "usage load .", exitFailure, "is a directory")
 }
@@ -85,7 +86,8 @@ func TestLoadRetries(t *testing.T) {
 			w.WriteHeader(http.StatusBadGateway)
 		}))
 		t.Cleanup(proxy.Close)
-		expectExit(t, fmt.Sprintf("usage load --server %s --tenant %s %s", proxy.URL, lost, file), exitFailure, "0 rejected, 1 unknown")
+		expectExit(t, fmt.Sprintf("usage load --server %s --tenant %s %s", proxy.URL, lost, file),
+			exitFailure, "0 rejected, 1 unknown")
 		expectOutput(t, "get n --tenant "+lost, "1")
 	}
 }
@@ -100,7 +102,8 @@ func TestLoadInterrupted(t *testing.T) {
 	}
 }
 
-// TestLoadIsInterrupted stops a load whose input is idle in the middle of a line. The input starts with a byte order mark.
+// TestLoadIsInterrupted stops a load whose input is idle in the middle of a line. The input starts
+// with a byte order mark.
 func TestLoadIsInterrupted(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		idle, w := io.Pipe()

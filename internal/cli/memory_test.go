@@ -21,7 +21,8 @@ func TestDefaultMemoryLimit(t *testing.T) {
 // TestMemoryLimitMinimum checks that a limit below the minimum is rejected, and that quipu up applies
 // the minimum to each node's share.
 func TestMemoryLimitMinimum(t *testing.T) {
-	expectExit(t, "serve --memory-limit 127MiB --data "+t.TempDir(), exitPermanent, "127 MiB is below the minimum of 128 MiB")
+	expectExit(t, "serve --memory-limit 127MiB --data "+t.TempDir(), exitPermanent,
+		"127 MiB is below the minimum of 128 MiB")
 	up := "up --lb none --http-port 0 --resp-port 0 --peer-port 0 --memory-limit 300MiB --data " + t.TempDir()
 	expectExit(t, up, 1, "300 MiB is below the minimum of 384 MiB for 3 nodes")
 }

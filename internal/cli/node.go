@@ -94,7 +94,8 @@ type nodeTransferCmd struct {
 
 // Run returns once the node is the leader.
 func (c *nodeTransferCmd) Run(ctx context.Context, cl *client.Client) error {
-	return c.changeNode(ctx, cl, http.MethodPost, "/v1/nodes/"+url.PathEscape(c.Name)+"/transfer", c.Name+" is now the leader")
+	return c.changeNode(ctx, cl, http.MethodPost, "/v1/nodes/"+url.PathEscape(c.Name)+"/transfer",
+		c.Name+" is now the leader")
 }
 
 type nodeRemoveCmd struct {
@@ -104,7 +105,8 @@ type nodeRemoveCmd struct {
 
 // Run returns once the node has been removed.
 func (c *nodeRemoveCmd) Run(ctx context.Context, cl *client.Client) error {
-	return c.changeNode(ctx, cl, http.MethodDelete, "/v1/nodes/"+url.PathEscape(c.Name), c.Name+" was removed from the cluster")
+	return c.changeNode(ctx, cl, http.MethodDelete, "/v1/nodes/"+url.PathEscape(c.Name),
+		c.Name+" was removed from the cluster")
 }
 
 // changeNode sends a request and prints successMessage, or the response if --json is set.
@@ -177,7 +179,8 @@ func (c *nodeRecoverCmd) Run() error {
 	if err != nil {
 		return err
 	}
-	fmt.Printf("Recovered node %s into %s, up to entry %d (log time %s).\n", old.Name, c.To, info.Entry, info.LogTime.Format(timeLayout))
+	fmt.Printf("Recovered node %s into %s, up to entry %d (log time %s).\n",
+		old.Name, c.To, info.Entry, info.LogTime.Format(timeLayout))
 	fmt.Println("Writes acknowledged after that entry are lost.")
 	printNewCluster(info.NewCluster, c.To, c.Node)
 	return nil

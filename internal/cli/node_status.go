@@ -92,7 +92,8 @@ func (c *nodeStatusCmd) printNode(ctx context.Context, cl *client.Client, local 
 		restart.ExitTime.Format(time.DateTime), time.Duration(restart.DowntimeMs)*time.Millisecond, restart.ExitReason)
 	fmt.Fprintln(w, "BEFORE\tAFTER\tNOW\t")
 	for _, name := range slices.Sorted(maps.Keys(status.Counters)) {
-		fmt.Fprintf(w, "%s\t%s\t%d\t  %s\n", restart.Before.Format(name), restart.After.Format(name), status.Counters[name], name)
+		fmt.Fprintf(w, "%s\t%s\t%d\t  %s\n",
+			restart.Before.Format(name), restart.After.Format(name), status.Counters[name], name)
 	}
 	return w.Flush()
 }
@@ -147,6 +148,7 @@ func warnIfStale(status *wire.NodeCounters) {
 		return
 	}
 	if age := time.Duration(*status.AgeMs) * time.Millisecond; age >= 10*time.Second {
-		fmt.Fprintf(os.Stderr, "The server is partitioned from its cluster; these values are %v old.\n", age.Round(time.Second))
+		fmt.Fprintf(os.Stderr, "The server is partitioned from its cluster; these values are %v old.\n",
+			age.Round(time.Second))
 	}
 }

@@ -55,7 +55,8 @@ func (f *quotaFlags) explainDenial(err error) error {
 }
 
 func formatQuota(s quipu.QuotaStatus) string {
-	amounts := fmt.Sprintf("%s: used %v of %v, %v reserved, %v remaining", s.Name, s.Used, s.Limit, s.Reserved, s.Remaining)
+	amounts := fmt.Sprintf("%s: used %v of %v, %v reserved, %v remaining",
+		s.Name, s.Used, s.Limit, s.Reserved, s.Remaining)
 	if s.ResetAt.IsZero() {
 		return amounts
 	}
@@ -101,7 +102,8 @@ func (c *quotaReserveCmd) Run(ctx context.Context, cl *client.Client) error {
 	if err != nil {
 		return c.explainDenial(err)
 	}
-	return printOne(c.JSON, r, formatReservation(fmt.Sprintf("reserved %v until %s", r.Amount, r.ExpiresAt.Format(time.RFC3339)), r))
+	return printOne(c.JSON, r,
+		formatReservation(fmt.Sprintf("reserved %v until %s", r.Amount, r.ExpiresAt.Format(time.RFC3339)), r))
 }
 
 type quotaSettleCmd struct {

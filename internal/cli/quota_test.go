@@ -6,11 +6,13 @@ import "testing"
 func TestQuotaErrors(t *testing.T) {
 	startNode(t)
 	expectExit(t, "quota consume api 2 --limit 1.5 --step day", exitDenied, "amount 2 is above the limit of 1.5 per day")
-	expectExit(t, "quota consume api --limit 0 --step day --json", exitDenied, `"limit":0,"used":0,"reserved":0,"remaining":0`)
+	expectExit(t, "quota consume api --limit 0 --step day --json", exitDenied,
+		`"limit":0,"used":0,"reserved":0,"remaining":0`)
 	expectExit(t, "quota consume api 0 --limit 0 --step day", 0, "consumed 0")
 	expectExit(t, "quota check api --step day", exitUsage, "--limit")
 	expectExit(t, "quota check api --limit 1 --step decade", exitUsage, "--step must be one of")
-	expectExit(t, "quota check api --limit 1 --step month --start-date 2026-02-30", exitFailure, "startDate must be a date")
+	expectExit(t, "quota check api --limit 1 --step month --start-date 2026-02-30", exitFailure,
+		"startDate must be a date")
 	expectExit(t, "quota reserve api --limit 1 --step day", exitUsage, "--id")
 	expectExit(t, "quota reserve api 2 --limit 1 --step day --id r", exitDenied, "waiting cannot help")
 	expectExit(t, "quota settle r 0", exitFailure, `the reservation "r" does not exist`)

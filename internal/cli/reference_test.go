@@ -97,7 +97,8 @@ func generateReference(t *testing.T) string {
 			if len(own) > 0 {
 				usage = fmt.Sprintf("[%s](#%s)", usage, parent.Name)
 			}
-			fmt.Fprintf(&commandTable, "| %s | %s | %s |\n", usage, strings.TrimSuffix(command.Help, "."), strings.Join(sets, ", "))
+			fmt.Fprintf(&commandTable, "| %s | %s | %s |\n",
+				usage, strings.TrimSuffix(command.Help, "."), strings.Join(sets, ", "))
 			rows = append(rows, without(own, rows)...)
 			for _, row := range own {
 				users[row] = append(users[row], command.Name)

@@ -105,7 +105,8 @@ func (c *restoreCmd) restoreDir(ctx context.Context, from io.Reader) (err error)
 	if c.JSON {
 		return printJSON(info)
 	}
-	fmt.Printf("Restored the data of cluster %s as of %s into %s.\n", info.Cluster, info.LogTime.Format(timeLayout), c.Data)
+	fmt.Printf("Restored the data of cluster %s as of %s into %s.\n",
+		info.Cluster, info.LogTime.Format(timeLayout), c.Data)
 	printNewCluster(info.NewCluster, c.Data, c.Node)
 	return nil
 }

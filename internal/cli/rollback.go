@@ -29,8 +29,9 @@ type earlierBackup struct {
 	later    int // the number of later backups of the same cluster
 }
 
-// findEarlier sets c.earlier to the latest backups of each cluster, newest first. Only the response tells which cluster the
-// server belongs to. One backup per cluster would not do, because a wrong clock can put them out of order.
+// findEarlier sets c.earlier to the latest backups of each cluster, newest first. Only the response
+// tells which cluster the server belongs to. One backup per cluster would not do, because a wrong
+// clock can put them out of order.
 func (c *backupCmd) findEarlier(ctx context.Context) error {
 	backups, err := backupfile.Dir(c.Dir).List()
 	c.earlier = nil
@@ -48,7 +49,8 @@ func (c *backupCmd) findEarlier(ctx context.Context) error {
 	}
 	slices.SortStableFunc(c.earlier, func(a, b earlierBackup) int { return cmp.Compare(a.later, b.later) })
 	c.earlier = c.earlier[:min(len(c.earlier), maxEarlier)]
-	// The server names the first backup that it lacks. That should be the one with the newest data, whatever its file name.
+	// The server names the first backup that it lacks. That should be the one with the newest data,
+	// whatever its file name.
 	slices.SortStableFunc(c.earlier, func(a, b earlierBackup) int { return b.logTime.Compare(a.logTime) })
 	return err
 }
@@ -72,13 +74,16 @@ func (c *backupCmd) request(ctx context.Context, cl *client.Client) (io.ReadClos
 	path := c.earlier[i].path
 	err = checkChecksum(ctx, path)
 	if errors.Is(err, backupfile.ErrInvalid) && !errors.Is(err, backupfile.ErrFormat) { // the ID itself may be damaged
-		return nil, fmt.Errorf("the cluster at %s may have lost acknowledged writes: it has no record of the damaged backup %s (%v)\n"+
-			"if a snapshot of its disks or database was restored, see QuipuRolledBack in docs/guides/recovery.md; "+
-			"otherwise move that file out of the directory", cl.Servers()[0], path, err)
+		return nil, fmt.Errorf(
+			"the cluster at %s may have lost acknowledged writes: it has no record of the damaged backup %s (%v)\n"+
+				"if a snapshot of its disks or database was restored, see QuipuRolledBack in docs/guides/recovery.md; "+
+				"otherwise move that file out of the directory", cl.Servers()[0], path, err)
 	}
-	return nil, fmt.Errorf("the cluster at %s has lost acknowledged writes: its data is from before the backup %s, probably because "+
-		"a snapshot of its disks or database was restored\nsee QuipuRolledBack in docs/guides/recovery.md; to accept the loss instead, "+
-		"move the backups that are newer than the snapshot out of the directory", cl.Servers()[0], path)
+	return nil, fmt.Errorf(
+		"the cluster at %s has lost acknowledged writes: its data is from before the backup %s, probably because "+
+			"a snapshot of its disks or database was restored\n"+
+			"see QuipuRolledBack in docs/guides/recovery.md; to accept the loss instead, "+
+			"move the backups that are newer than the snapshot out of the directory", cl.Servers()[0], path)
 }
 
 func checkChecksum(ctx context.Context, path string) error {

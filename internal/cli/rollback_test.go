@@ -29,8 +29,8 @@ func fixChecksum(archive []byte) []byte {
 	return archive
 }
 
-// TestBackupChecksDirectory adds one file to a directory of good backups. A valid backup with an unknown ID stands for one
-// that was taken before a rollback.
+// TestBackupChecksDirectory adds one file to a directory of good backups. A valid backup with an
+// unknown ID stands for one that was taken before a rollback.
 func TestBackupChecksDirectory(t *testing.T) {
 	archive := httpGet(t, "http://"+startNode(t)+"/v1/backup")
 	info, err := backupfile.Copy(t.Context(), io.Discard, bytes.NewReader(archive))
@@ -50,7 +50,10 @@ func TestBackupChecksDirectory(t *testing.T) {
 		{name: "dated too early", file: lost, age: 1000 * time.Hour, wantError: loss},
 		{name: "dated in the future", file: lost, age: -time.Hour, wantError: loss},
 		{name: "many clusters", file: lost, age: time.Hour, otherClusters: 300, wantError: loss},
-		{name: "next release", file: bytes.Replace(lost, []byte(`"format": 3`), []byte(`"format": 4`), 1), age: time.Hour, wantError: loss},
+		{
+			name: "next release", file: bytes.Replace(lost, []byte(`"format": 3`), []byte(`"format": 4`), 1),
+			age: time.Hour, wantError: loss,
+		},
 		{name: "damaged ID", file: damaged, age: time.Hour, wantError: "no record of the damaged backup "},
 		{name: "damaged header", file: archive[:100], age: time.Hour},
 	} {

@@ -145,14 +145,16 @@ func (c *serveCmd) nodeConfig(logger *slog.Logger) (node.Config, error) {
 	}
 
 	cfg := node.Config{
-		DataDir: c.Data, NodeName: c.Node, HTTPAddr: c.HTTP, RESPAddr: c.RESP, AllowFlush: c.Flush == "on", PortableRESP: c.PortableRESP,
+		DataDir: c.Data, NodeName: c.Node, HTTPAddr: c.HTTP, RESPAddr: c.RESP,
+		AllowFlush: c.Flush == "on", PortableRESP: c.PortableRESP,
 		RequestIDRetention: c.RequestIDRetention, MaxClockSkew: c.MaxClockSkew, Deadline: c.Deadline,
-		MemoryBytes: memory, CacheBytes: testCacheBytes(), SegmentBytes: int64(c.Segment), MinFreeSpaceBytes: int64(c.MinFreeSpace),
-		Cluster: cluster, Detection: detect, HealthInterval: c.HealthInterval, DeadAfter: c.DeadAfter, FailureTimeout: c.FailureTimeout,
-		MaxDowntime: c.MaxDowntime, TrustWallClock: c.TrustWallClock, ReadOnly: c.ReadOnly,
-		ScrubInterval: c.ScrubInterval, ClockOffset: clockOffset, Logger: logger,
-		TenantRateLimit: limit.PerTenant(c.TenantRateLimit), TenantMaxNames: limit.PerTenant(c.TenantMaxNames),
-		TLSCertFile: c.TLSCert, TLSKeyFile: c.TLSKey, Access: node.Access(c.accessFlags), Metering: metering,
+		MemoryBytes: memory, CacheBytes: testCacheBytes(), SegmentBytes: int64(c.Segment),
+		MinFreeSpaceBytes: int64(c.MinFreeSpace), Cluster: cluster, Detection: detect, HealthInterval: c.HealthInterval,
+		DeadAfter: c.DeadAfter, FailureTimeout: c.FailureTimeout, MaxDowntime: c.MaxDowntime,
+		TrustWallClock: c.TrustWallClock, ReadOnly: c.ReadOnly, ScrubInterval: c.ScrubInterval,
+		ClockOffset: clockOffset, Logger: logger, TenantRateLimit: limit.PerTenant(c.TenantRateLimit),
+		TenantMaxNames: limit.PerTenant(c.TenantMaxNames), TLSCertFile: c.TLSCert,
+		TLSKeyFile: c.TLSKey, Access: node.Access(c.accessFlags), Metering: metering,
 	}
 	if db != nil {
 		cfg.Database = &db.Database
@@ -189,7 +191,8 @@ func (c *serveCmd) serve(ctx context.Context, cfg node.Config, r *reloader, syst
 	}
 
 	failure := c.waitForShutdown(ctx, n, cfg.Logger, systemd)
-	canStop := errors.Is(failure, raftstore.ErrRemoved) || errors.Is(failure, raftstore.ErrRepairable) || errors.Is(failure, node.ErrConfig)
+	canStop := errors.Is(failure, raftstore.ErrRemoved) || errors.Is(failure, raftstore.ErrRepairable) ||
+		errors.Is(failure, node.ErrConfig)
 	if failure != nil && !canStop {
 		return explainFailure(failure) // exit without further writes; the next start recovers
 	}
@@ -209,7 +212,9 @@ func (c *serveCmd) serve(ctx context.Context, cfg node.Config, r *reloader, syst
 
 // waitForShutdown returns the node's error if the node fails. Otherwise it waits for ctx to be
 // canceled, and then for ShutdownDelay so that load balancers stop routing to the node.
-func (c *serveCmd) waitForShutdown(ctx context.Context, n *node.Node, logger *slog.Logger, systemd *systemdNotifier) error {
+func (c *serveCmd) waitForShutdown(
+	ctx context.Context, n *node.Node, logger *slog.Logger, systemd *systemdNotifier,
+) error {
 	systemd.started.Do(func() { // the watchdog keeps running during a repair
 		systemd.notify("READY=1")
 		go systemd.runWatchdog(ctx, n.HTTPURL())

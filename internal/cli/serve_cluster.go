@@ -81,7 +81,9 @@ func explainFailure(err error) error {
 		return err
 	}
 	err = fmt.Errorf("node cannot continue: %w", err)
-	permanent := []error{raftstore.ErrStaleDataDir, raftstore.ErrRemoved, raftstore.ErrRejected, datadir.ErrFormat, node.ErrConfig}
+	permanent := []error{
+		raftstore.ErrStaleDataDir, raftstore.ErrRemoved, raftstore.ErrRejected, datadir.ErrFormat, node.ErrConfig,
+	}
 	for _, permanentErr := range permanent {
 		if errors.Is(err, permanentErr) {
 			return &exitError{exitPermanent, err}

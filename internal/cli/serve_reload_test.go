@@ -62,7 +62,8 @@ func logRecords(t *testing.T, text string) []string {
 	lines = lines[:len(lines)-1]
 	for _, line := range lines {
 		var record struct{ Time, Level, Msg string }
-		if err := json.Unmarshal([]byte(line), &record); err != nil || record.Time == "" || record.Level == "" || record.Msg == "" {
+		err := json.Unmarshal([]byte(line), &record)
+		if err != nil || record.Time == "" || record.Level == "" || record.Msg == "" {
 			t.Fatalf("got log line %q, want JSON with time, level and msg", line)
 		}
 	}

@@ -78,7 +78,8 @@ func TestTenantLimits(t *testing.T) {
 		wg.Go(func() {
 			if _, err := c.Do(t.Context(), add(fmt.Sprint("c", i))); err == nil {
 				created.Add(1)
-			} else if !errors.Is(err, quipu.ErrTooManyNames) || !strings.Contains(err.Error(), `"acme" has reached its limit of 5 names`) {
+			} else if !errors.Is(err, quipu.ErrTooManyNames) ||
+				!strings.Contains(err.Error(), `"acme" has reached its limit of 5 names`) {
 				t.Errorf("got %v, want an error that names the tenant and the limit", err)
 			}
 		})

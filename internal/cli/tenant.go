@@ -64,7 +64,8 @@ func (f *confirmFlags) confirm(ctx context.Context, action string) error {
 func (c *tenantDeleteCmd) client() (*client.Client, error) { return c.clientFor(c.Name) }
 
 func (c *tenantDeleteCmd) Run(ctx context.Context, cl *client.Client) error {
-	if err := c.confirm(ctx, fmt.Sprintf("delete all data of tenant %q at %s", c.Name, strings.Join(c.Server, ", "))); err != nil {
+	err := c.confirm(ctx, fmt.Sprintf("delete all data of tenant %q at %s", c.Name, strings.Join(c.Server, ", ")))
+	if err != nil {
 		return err
 	}
 	id := c.requestID(cl)

@@ -47,7 +47,9 @@ func terminalWithInput(t *testing.T, input string) *os.File {
 // TestTenantDeletePrompt checks that, on a terminal, only an explicit yes deletes the tenant.
 func TestTenantDeletePrompt(t *testing.T) {
 	startNode(t)
-	for input, wantDeleted := range map[string]bool{"\n": false, "n\n": false, "y not\n": false, "y\n": true, "Yes\n": true} {
+	for input, wantDeleted := range map[string]bool{
+		"\n": false, "n\n": false, "y not\n": false, "y\n": true, "Yes\n": true,
+	} {
 		expectOutput(t, "set hits 1", "1")
 		cmd := quipuCommand(t, "tenant delete default")
 		cmd.Stdin = terminalWithInput(t, input)

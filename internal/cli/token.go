@@ -49,7 +49,9 @@ Examples:
 }
 
 func (c *tokenCreateCmd) Run() error {
-	token := auth.Token{Name: c.Name, Permission: auth.Permission(c.Permission), Tenants: c.Tenant, AllTenants: c.AllTenants}
+	token := auth.Token{
+		Name: c.Name, Permission: auth.Permission(c.Permission), Tenants: c.Tenant, AllTenants: c.AllTenants,
+	}
 	switch {
 	case c.AllTenants == (len(c.Tenant) > 0):
 		return usageErrorf("set either --tenant or --all-tenants")

@@ -13,7 +13,8 @@ func TestTokenCommands(t *testing.T) {
 		t.Fatalf("got standard output %q, %v; want only the secret", secret, err)
 	}
 	run(t, "token create root --permission admin --all-tenants"+file, 0)
-	want := regexp.MustCompile(`^NAME +PERMISSION +TENANTS +EXPIRES\nshop +write +b,a +\S+Z\nroot +admin +\(all\) +never\s*$`)
+	want := regexp.MustCompile(
+		`^NAME +PERMISSION +TENANTS +EXPIRES\nshop +write +b,a +\S+Z\nroot +admin +\(all\) +never\s*$`)
 	if list := run(t, "token list"+file, 0); !want.MatchString(list) {
 		t.Errorf("got list\n%s\nwant %s", list, want)
 	}

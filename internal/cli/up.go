@@ -85,7 +85,8 @@ func (c *upCmd) Run(ctx context.Context, command *kong.Context) error {
 	if usedDatabase && dbLocation == "" && !hasNodes(c.Data) {
 		store, _, _ := strings.Cut(previous.Database, "/")
 		return usageErrorf("%s: this cluster stores its data in %s, and would start empty with the embedded store; "+
-			"use --store %s (make: STORE=%s) or another directory (--data, make: DATA=)", c.Data, previous.Database, store, store)
+			"use --store %s (make: STORE=%s) or another directory (--data, make: DATA=)", c.Data,
+			previous.Database, store, store)
 	}
 
 	binary, err := os.Executable()
@@ -149,7 +150,8 @@ func (c *upCmd) reportRunning(ctx context.Context, dbLocation string) error {
 
 	fmt.Printf("already up; quipu down --data %s stops it\n", c.Data)
 	if differences := c.ignoredSettings(status); len(differences) > 0 {
-		fmt.Printf("New settings were ignored. The cluster is running with %s. Stop it to change them.\n", strings.Join(differences, "; "))
+		fmt.Printf("New settings were ignored. The cluster is running with %s. Stop it to change them.\n",
+			strings.Join(differences, "; "))
 	}
 	if c.Nodes > 0 && c.Nodes < len(status.Nodes) && dbLocation == "" {
 		var names []string
@@ -277,7 +279,8 @@ func (c *upCmd) waitReady(ctx context.Context, pid int, checkAlive func() error)
 					lastProblem[p.Name] = p.LastError
 				}
 				if p.State == supervisor.StateFailed {
-					return fmt.Errorf("%s failed to start, see %s; the other processes keep running until quipu down --data %s", p.Name, p.Log, c.Data)
+					return fmt.Errorf("%s failed to start, see %s; the other processes keep running until quipu down --data %s",
+						p.Name, p.Log, c.Data)
 				}
 			}
 		}
@@ -290,7 +293,8 @@ func (c *upCmd) waitReady(ctx context.Context, pid int, checkAlive func() error)
 			if err == nil {
 				_ = status.WriteTable(os.Stdout) // the timeout is the error to report
 			}
-			return fmt.Errorf("cluster is not ready after %v, but keeps running; see %s", startTimeout, filepath.Join(c.Data, "log"))
+			return fmt.Errorf("cluster is not ready after %v, but keeps running; see %s",
+				startTimeout, filepath.Join(c.Data, "log"))
 		case <-ctx.Done():
 			return fmt.Errorf("%w; the cluster keeps running until quipu down --data %s", ctx.Err(), c.Data)
 		}

@@ -51,7 +51,9 @@ func upAgain(t *testing.T, c upCmd, status supervisor.Status, files ...string) (
 // TestUpAgain checks that a second quipu up waits for readiness, suggests killing only a process that
 // exists, and does not mistake a single node for a cluster.
 func TestUpAgain(t *testing.T) {
-	nodes := []*supervisor.ProgramStatus{{Name: "n1", State: supervisor.StateReady}, {Name: "n2", State: supervisor.StateReady, PID: 77}}
+	nodes := []*supervisor.ProgramStatus{
+		{Name: "n1", State: supervisor.StateReady}, {Name: "n2", State: supervisor.StateReady, PID: 77},
+	}
 	ready := supervisor.Status{PID: 7, State: supervisor.StateReady, HTTP: "host:81", Nodes: nodes}
 	out, err := upAgain(t, upCmd{}, ready)
 	if err != nil || !strings.Contains(out, "already up") || !strings.Contains(out, "kill -9 77   # node n2") {
@@ -66,14 +68,20 @@ func TestUpAgain(t *testing.T) {
 		t.Errorf("starting cluster: got %q, %v, want the command to wait", out, err)
 	}
 
-	unreadyNode := &supervisor.ProgramStatus{Name: "n3", State: supervisor.StateNotReady, LastError: "database unavailable"}
-	out, err = upAgain(t, upCmd{}, supervisor.Status{PID: 7, State: supervisor.StateReady, Nodes: append(nodes, unreadyNode)})
+	unreadyNode := &supervisor.ProgramStatus{
+		Name: "n3", State: supervisor.StateNotReady, LastError: "database unavailable",
+	}
+	out, err = upAgain(t, upCmd{}, supervisor.Status{
+		PID: 7, State: supervisor.StateReady, Nodes: append(nodes, unreadyNode),
+	})
 	if !errors.Is(err, context.Canceled) {
 		t.Errorf("unready node: got %q, %v, want the command to wait", out, err)
 	}
 
 	failedNode := &supervisor.ProgramStatus{Name: "n3", State: supervisor.StateFailed, Log: "n3.log"}
-	out, err = upAgain(t, upCmd{}, supervisor.Status{PID: 7, State: supervisor.StateStarting, Nodes: append(nodes, failedNode)})
+	out, err = upAgain(t, upCmd{}, supervisor.Status{
+		PID: 7, State: supervisor.StateStarting, Nodes: append(nodes, failedNode),
+	})
 	if err == nil || !strings.Contains(err.Error(), "see n3.log") {
 		t.Errorf("failed node: got %q, %v, want an error that names its log", out, err)
 	}
@@ -91,8 +99,10 @@ func TestUpIgnoredSettings(t *testing.T) {
 	ready := func(name string) *supervisor.ProgramStatus {
 		return &supervisor.ProgramStatus{Name: name, State: supervisor.StateReady}
 	}
-	status := supervisor.Status{PID: 7, State: supervisor.StateReady, HTTP: "127.0.0.1:8080", RESP: "127.0.0.1:6380", Detection: "membership",
-		Nodes: []*supervisor.ProgramStatus{ready("n1"), ready("n2"), ready("n3")}, Balancer: ready("haproxy")}
+	status := supervisor.Status{
+		PID: 7, State: supervisor.StateReady, HTTP: "127.0.0.1:8080", RESP: "127.0.0.1:6380", Detection: "membership",
+		Nodes: []*supervisor.ProgramStatus{ready("n1"), ready("n2"), ready("n3")}, Balancer: ready("haproxy"),
+	}
 	status.Balancer.RESP = status.RESP
 	for _, tc := range []struct {
 		cmd  upCmd

@@ -65,7 +65,8 @@ func (c *verifyCmd) verifyTableStore(ctx context.Context) error {
 		}
 	}
 	if damage != nil {
-		damage = errors.Join(damage, err, errors.New("repair the database, or restore a backup into another keyspace or table"))
+		damage = errors.Join(damage, err,
+			errors.New("repair the database, or restore a backup into another keyspace or table"))
 	} else if err != nil {
 		return err
 	}
@@ -74,7 +75,8 @@ func (c *verifyCmd) verifyTableStore(ctx context.Context) error {
 
 func (c *verifyCmd) verifyDir() error {
 	if c.Store != "raft" {
-		return usageErrorf("--store (QUIPU_STORE) is %s, which has no data directory; omit the path to check the database", c.Store)
+		return usageErrorf("--store (QUIPU_STORE) is %s, which has no data directory; omit the path to check the database",
+			c.Store)
 	}
 	if !datadir.HasNodeData(c.Path) {
 		return fmt.Errorf("%s is not a node's data directory (quipu up uses the subdirectories n1, n2 and so on)", c.Path)
@@ -87,7 +89,8 @@ func (c *verifyCmd) verifyDir() error {
 		r.Node.Name, r.Node.Cluster, r.Log.Segments, r.Log.FirstIndex, r.Log.LastIndex, r.Log.Bytes)
 	summary += fmt.Sprintf("\nlast entry: term %d, index %d", r.LastEntry.Term, r.LastEntry.Index)
 	if r.LastEntry.Index > r.State.Index {
-		summary += fmt.Sprintf("\nthe totals below omit the last %d entries, which are only in the log", r.LastEntry.Index-r.State.Index)
+		summary += fmt.Sprintf("\nthe totals below omit the last %d entries, which are only in the log",
+			r.LastEntry.Index-r.State.Index)
 	}
 	return c.report(r, summary+describeState(r.State), err)
 }

@@ -85,7 +85,8 @@ func (a *Availability) Report(ctx context.Context, err error) {
 		a.outageStart = time.Now()
 		a.logger.Warn("lease service unavailable; failure detection paused", "service", a.service, "error", err)
 	case responded && !a.outageStart.IsZero():
-		a.logger.Info("lease service available again", "service", a.service, "outage", time.Since(a.outageStart).Round(time.Millisecond))
+		a.logger.Info("lease service available again",
+			"service", a.service, "outage", time.Since(a.outageStart).Round(time.Millisecond))
 		a.outageStart = time.Time{}
 	}
 }

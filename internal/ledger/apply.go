@@ -346,8 +346,8 @@ func (sm *machine) viewOf(t *tenant, index uint32) nameView {
 	return v
 }
 
-// item returns the stored value of an item of the set or hash v, or nil if the item is absent. It reads the storage on a
-// cache miss.
+// item returns the stored value of an item of the set or hash v, or nil if the item is absent. It
+// reads the storage on a cache miss.
 func (sm *machine) item(v *nameView, item string) []byte {
 	c, set := sm.cache, setKey{v.tenant.keyspace, v.set}
 	if value, known := c.knownItem(set, item); known {
@@ -360,8 +360,8 @@ func (sm *machine) item(v *nameView, item string) []byte {
 	return must(c.readItemNow(name, set, item))
 }
 
-// lastRemoval returns the number of the last operation that dropped the tenant or removed one of its names. It must not depend
-// on whether an empty tenant has a record, because a write that was rolled back can leave one.
+// lastRemoval returns the number of the last operation that dropped the tenant or removed one of its names. It
+// must not depend on whether an empty tenant has a record, because a write that was rolled back can leave one.
 func (sm *machine) lastRemoval(tenant string) (opNumber uint64) {
 	if t := sm.cache.tenant(tenant); t != nil {
 		opNumber = t.lastRemoval
@@ -607,7 +607,9 @@ func (sm *machine) applyOp(op *store.Op, hash uint64) store.Result {
 }
 
 // writeCounter sets a counter's value and expiry, creating the counter if needed.
-func (sm *machine) writeCounter(op *store.Op, hash uint64, v nameView, o *store.Options, res *store.Result, value quipu.Decimal) {
+func (sm *machine) writeCounter(
+	op *store.Op, hash uint64, v nameView, o *store.Options, res *store.Result, value quipu.Decimal,
+) {
 	v = sm.prepareWrite(op, hash, v)
 	var e *cacheEntry
 	if v.exists {
@@ -695,7 +697,9 @@ func addWithinBounds(value quipu.Decimal, op *store.Op, o *store.Options) (quipu
 }
 
 // saturateOrReject handles a sum that exceeds the caller's bound or, without one, int64Limit.
-func saturateOrReject(value, delta quipu.Decimal, bound *quipu.Decimal, int64Limit int64, o *store.Options) (quipu.Decimal, quipu.Code) {
+func saturateOrReject(
+	value, delta quipu.Decimal, bound *quipu.Decimal, int64Limit int64, o *store.Options,
+) (quipu.Decimal, quipu.Code) {
 	stop, code := quipu.Int(int64Limit), quipu.CodeOverflow
 	if bound != nil {
 		stop, code = *bound, quipu.CodeOutOfBounds
@@ -743,7 +747,8 @@ func (sm *machine) tryFastAdd(r *store.Record, out *store.RecordResult) bool {
 	e.value += r.Op.Value.Floor() * int64(r.Times)
 	e.revision = sm.meta.opNumber
 	out.Result = store.Result{
-		Existed: true, Changed: true, Type: store.TypeCounter, Value: quipu.Int(e.value), Old: quipu.Int(old), Revision: first, Now: sm.meta.time,
+		Existed: true, Changed: true, Type: store.TypeCounter, Value: quipu.Int(e.value),
+		Old: quipu.Int(old), Revision: first, Now: sm.meta.time,
 	}
 	return true
 }
@@ -862,7 +867,9 @@ func (sm *machine) writableTenant(name string) *tenant {
 	case t == nil:
 		// A rollback leaves the new tenant in place, with no names.
 		sm.meta.lastTenantID++
-		t = sm.cache.cacheTenant(name, tenantState{id: sm.meta.lastTenantID, keyspace: sm.newKeyspace(quipu.IsReserved(name))})
+		t = sm.cache.cacheTenant(name, tenantState{
+			id: sm.meta.lastTenantID, keyspace: sm.newKeyspace(quipu.IsReserved(name)),
+		})
 		sm.cache.markTenantDirty(t)
 	case sm.meta.isDropped(t):
 		sm.cache.markTenantDirty(t)

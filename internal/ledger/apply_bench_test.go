@@ -67,7 +67,9 @@ func BenchmarkRestart(b *testing.B) {
 		for j := range ops {
 			ops[j].Name = fmt.Sprintf("key:%012d", rand.IntN(numNames))
 		}
-		e := Entry{Type: EntryBatch, Incarnation: testIncarnation, Sequence: tl.sequence + uint64(i) + 1, Batch: batchOf(ops[:]...)}
+		e := Entry{
+			Type: EntryBatch, Incarnation: testIncarnation, Sequence: tl.sequence + uint64(i) + 1, Batch: batchOf(ops[:]...),
+		}
 		entries[i] = AppendEntry(nil, &e)
 	}
 	var e Entry

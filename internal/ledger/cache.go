@@ -44,8 +44,8 @@ type cache struct {
 	filter itemFilter
 	sums   *sumCache
 	scans  scanQueue
-	// upcomingItems lists the items that the loaded batches use, in order, for each name that is the target of a rename. It is
-	// nil unless the cache is pinned, and aliases the batches. See readAhead.
+	// upcomingItems lists the items that the loaded batches use, in order, for each name that is the
+	// target of a rename. It is nil unless the cache is pinned, and aliases the batches. See readAhead.
 	upcomingItems map[tenantName][]string
 
 	// Eviction.
@@ -546,9 +546,10 @@ func (c *cache) setOf(e *cacheEntry) setKey {
 	return setKey{c.names.keyspace(e), c.names.extra(e).set}
 }
 
-// The methods below access the items of a set and the fields of a hash, which are both called items here. They use the
-// item's stored value: nil if it is absent, empty for an item of a set, and an encoded number for a field. The caller must
-// not modify a returned value, which is valid until the item changes or the lock is released.
+// The methods below access the items of a set and the fields of a hash, which are both called items
+// here. They use the item's stored value: nil if it is absent, empty for an item of a set, and an
+// encoded number for a field. The caller must not modify a returned value, which is valid until the
+// item changes or the lock is released.
 
 // readItemNow is like readNow for an item of the set that name holds. It caches the items that it reads ahead.
 func (c *cache) readItemNow(name tenantName, set setKey, item string) (value []byte, err error) {

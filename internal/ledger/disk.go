@@ -8,8 +8,8 @@ import (
 	"github.com/quipudb/quipu/internal/ledger/pebblekv"
 )
 
-// DiskLedger is a Ledger that is stored in a Pebble database, as one replica of the Raft store. The Raft log is its redo
-// log: replay starts after [Ledger.Applied].
+// DiskLedger is a Ledger that is stored in a Pebble database, as one replica of the Raft store. The
+// Raft log is its redo log: replay starts after [Ledger.Applied].
 //
 // The Raft store schedules checkpoints, truncates the log after them, and delays writes while
 // [Ledger.ShouldThrottle] is true. It calls [DiskLedger.Reclaim] to free the space of deleted data.
@@ -46,8 +46,9 @@ func (l *DiskLedger) Close() (err error) {
 	return err
 }
 
-// Checkpoint calls Ledger.Checkpoint and then purges the request IDs that had expired at the checkpoint. It must not use
-// the current watermark, because replaying the log after the checkpoint may need the IDs in between.
+// Checkpoint calls Ledger.Checkpoint and then purges the request IDs that had expired at the
+// checkpoint. It must not use the current watermark, because replaying the log after the checkpoint
+// may need the IDs in between.
 func (l *DiskLedger) Checkpoint(ctx context.Context) (index, term uint64, err error) {
 	err = l.withStorage(func() {}, func() error {
 		if index, term, err = l.Ledger.Checkpoint(ctx); err != nil {
@@ -60,7 +61,9 @@ func (l *DiskLedger) Checkpoint(ctx context.Context) (index, term uint64, err er
 }
 
 func (s saved) retention() pebblekv.Retention {
-	return pebblekv.Retention{LogTime: s.time, Watermark: s.watermark, FirstGeneration: firstLiveIDGeneration(s.idGeneration)}
+	return pebblekv.Retention{
+		LogTime: s.time, Watermark: s.watermark, FirstGeneration: firstLiveIDGeneration(s.idGeneration),
+	}
 }
 
 // Snapshot writes the last checkpoint to dir, which must not exist, and returns its index and term.

@@ -9,14 +9,14 @@ import (
 	"github.com/quipudb/quipu/internal/store"
 )
 
-// This file encodes and applies OpEffects records, which Evaluate puts in place of calls. The record has the tenant, name,
-// fingerprint and request ID of its call. Its payload is empty if the call was not evaluated, because its batch, group or request ID
-// decides the result. Otherwise the format of the payload is:
+// This file encodes and applies OpEffects records, which Evaluate puts in place of calls. The record has the
+// tenant, name, fingerprint and request ID of its call. Its payload is empty if the call was not evaluated,
+// because its batch, group or request ID decides the result. Otherwise the format of the payload is:
 //
 //	u8 code, text reply, records until the end
 //
-// The records are the writes that succeeded, in the format of AppendEntry. They have no tenant and no request ID, and are
-// present only if the code is CodeOK.
+// The records are the writes that succeeded, in the format of AppendEntry. They have no tenant and
+// no request ID, and are present only if the code is CodeOK.
 
 // isCall reports whether op is a call, before or after its evaluation.
 func isCall(op *store.Op) bool { return op.Kind == store.OpCall || op.Kind == store.OpEffects }
@@ -146,8 +146,8 @@ func (sm *machine) applyCall(r *store.Record, out *store.RecordResult) {
 	}
 }
 
-// applyWrites applies the writes of a call, and reports whether it did. They succeeded on the same state during the evaluation.
-// If one fails nevertheless, none is applied.
+// applyWrites applies the writes of a call, and reports whether it did. They succeeded on the same
+// state during the evaluation. If one fails nevertheless, none is applied.
 func (sm *machine) applyWrites(tenant string, writes []byte) bool {
 	start := sm.cache.beginGroup()
 	defer sm.cache.endGroup()

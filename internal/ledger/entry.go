@@ -257,7 +257,8 @@ func DecodeEntry(data []byte, e *Entry) error {
 	d := decoder{data: data}
 	version := d.byte()
 	if d.err == nil && version != entryFormat {
-		return fmt.Errorf("unsupported log entry format %d (supported: %d): use the release that wrote it", version, entryFormat)
+		return fmt.Errorf("unsupported log entry format %d (supported: %d): use the release that wrote it",
+			version, entryFormat)
 	}
 	index, term, b := e.Index, e.Term, e.Batch
 	*e = Entry{Index: index, Term: term, Type: EntryType(d.byte()), Timestamp: d.varint()}
@@ -284,7 +285,8 @@ func DecodeEntry(data []byte, e *Entry) error {
 		e.Change.Remove = d.removals()
 	case EntrySettings:
 		e.Settings = Settings{RetentionMs: d.varint(), MaxClockSkewMs: d.varint()}
-		if s := e.Settings; s.RetentionMs < 1 || s.RetentionMs >= timestampLimit || s.MaxClockSkewMs < 0 || s.MaxClockSkewMs >= timestampLimit {
+		if s := e.Settings; s.RetentionMs < 1 || s.RetentionMs >= timestampLimit ||
+			s.MaxClockSkewMs < 0 || s.MaxClockSkewMs >= timestampLimit {
 			d.fail()
 		}
 	case EntryVersion:

@@ -22,7 +22,8 @@ import (
 var largestOp = withFraction(op(store.OpAdd, longestName, math.MinInt64, store.Options{
 	ID:    store.RequestID{Key: strings.Repeat("k", maxIDKeyBytes), Ordinal: math.MaxUint32},
 	Lower: &smallest, Upper: &largest, NewName: strings.Repeat("n", quipu.MaxNameBytes),
-	Expiry: store.Expiry{Mode: store.ExpirySet, Ms: math.MaxInt64}, If: store.Precondition{Kind: store.IfAbsent, Revision: math.MaxUint64},
+	Expiry: store.Expiry{Mode: store.ExpirySet, Ms: math.MaxInt64},
+	If:     store.Precondition{Kind: store.IfAbsent, Revision: math.MaxUint64},
 }), largest.Fraction())
 
 // These values have the longest encodings.
@@ -44,10 +45,12 @@ func TestMaxEncodedOpSize(t *testing.T) {
 // FuzzDecodeResults checks that DecodeResults never panics, and that accepted results are valid and survive a round
 // trip, both in a batch and in a stored request ID.
 func FuzzDecodeResults(f *testing.F) {
-	seed := []store.RecordResult{{}, {Result: store.Result{Reply: ":1\r\n", Old: quipu.NewDecimal(0, 1)}}, {Result: store.Result{
-		Code: quipu.CodeNotInteger, Value: smallest, Old: largest, Revision: 1 << 63,
-		MemberExisted: true, ExpireAt: math.MaxInt64, Now: math.MaxInt64,
-	}}}
+	seed := []store.RecordResult{
+		{}, {Result: store.Result{Reply: ":1\r\n", Old: quipu.NewDecimal(0, 1)}}, {Result: store.Result{
+			Code: quipu.CodeNotInteger, Value: smallest, Old: largest, Revision: 1 << 63,
+			MemberExisted: true, ExpireAt: math.MaxInt64, Now: math.MaxInt64,
+		}},
+	}
 	if got, err := DecodeResults(AppendResults(nil, seed)); err != nil || !reflect.DeepEqual(got, seed) {
 		f.Fatalf("round trip: got %+v, %v; want %+v", got, err, seed)
 	}
@@ -88,9 +91,11 @@ func seedEntries(f *testing.F) {
 		o := list.Op(kind, quipu.DefaultTenant, "x")
 		f.Add(AppendEntry(nil, &Entry{Type: EntryBatch, Batch: batchOf(o, o)}))
 	}
-	calls := batchOf(callOp("input", "x"), effectsOp(quipu.CodeOK, op(store.OpAdd, "x", 1), itemOp(store.OpAddItem, "s", "i")))
+	calls := batchOf(callOp("input", "x"),
+		effectsOp(quipu.CodeOK, op(store.OpAdd, "x", 1), itemOp(store.OpAddItem, "s", "i")))
 	f.Add(AppendEntry(nil, &Entry{Type: EntryBatch, Batch: calls, Evaluated: Position{4, 1, 7}}))
-	f.Add(AppendEntry(nil, &Entry{Type: EntryBegin, Node: "n", Member: Member{ID: 3, Peer: "a:1"}, KnownIncarnations: [][16]byte{{1}, {2}}}))
+	f.Add(AppendEntry(nil,
+		&Entry{Type: EntryBegin, Node: "n", Member: Member{ID: 3, Peer: "a:1"}, KnownIncarnations: [][16]byte{{1}, {2}}}))
 	change := MembershipChange{Add: []Member{{ID: 4, Name: "m"}}, Remove: []Removal{{ID: 3, Permanent: true}}}
 	f.Add(AppendEntry(nil, &Entry{Type: EntryMembers, Change: change}))
 	f.Add(AppendEntry(nil, &Entry{Type: EntryVersion, Version: MaxVersion + 1}))
@@ -195,7 +200,8 @@ func TestDecodeRejectsInvalidEntries(t *testing.T) {
 		}
 	}
 	valid := AppendEntry(nil, record(withFraction(add, quipu.FractionScale-1), 1))
-	largestFraction, one := binary.AppendUvarint(nil, quipu.FractionScale-1), binary.AppendUvarint(nil, quipu.FractionScale)
+	largestFraction, one := binary.AppendUvarint(nil, quipu.FractionScale-1),
+		binary.AppendUvarint(nil, quipu.FractionScale)
 	if DecodeEntry(bytes.Replace(valid, largestFraction, one, 1), new(Entry)) == nil {
 		t.Error("fraction too large: DecodeEntry succeeded, want an error")
 	}

@@ -16,16 +16,17 @@ import (
 // Evaluate runs the calls (see store.Call) in entries, and replaces each with a OpEffects record. It does not change
 // the ledger's state. If evaluator is nil, the calls fail with CodeUnsupported.
 //
-// entries must be the next entries of the log, with their final Index, Term and Timestamp. No EntryRewind may precede a call.
-// No Apply or other Evaluate may run during the call, but reads and a Checkpoint may.
+// entries must be the next entries of the log, with their final Index, Term and Timestamp. No EntryRewind
+// may precede a call. No Apply or other Evaluate may run during the call, but reads and a Checkpoint may.
 //
-// An entry that had calls gets a new Batch, which shares strings with the old one, and the Position for which it was evaluated.
-// At any other position, Apply skips it with the status store.Gap, unless it is a duplicate or fenced. The store should
-// therefore append all of the entries together, or none of them.
+// An entry that had calls gets a new Batch, which shares strings with the old one, and the Position for
+// which it was evaluated. At any other position, Apply skips it with the status store.Gap, unless it is
+// a duplicate or fenced. The store should therefore append all of the entries together, or none of them.
 //
-// maxBytes limits how much the entries' Batch.Bytes may grow in total. A call gets CodeBusy if its effects do not fit, if ctx is
-// done, or if the calls before it have used up limit.EvaluationTime or limit.TenantEvaluationTime. Long before that, a
-// deferrable call gets store.CodeDeferred; see allowance. After an error, the entries are unchanged.
+// maxBytes limits how much the entries' Batch.Bytes may grow in total. A call gets CodeBusy if its
+// effects do not fit, if ctx is done, or if the calls before it have used up limit.EvaluationTime
+// or limit.TenantEvaluationTime. Long before that, a deferrable call gets store.CodeDeferred; see
+// allowance. After an error, the entries are unchanged.
 func (l *Ledger) Evaluate(ctx context.Context, entries []*Entry, evaluator store.Evaluator, maxBytes int) error {
 	for len(entries) > 0 && !entries[len(entries)-1].hasCalls() {
 		entries = entries[:len(entries)-1]
@@ -53,7 +54,8 @@ func (l *Ledger) Evaluate(ctx context.Context, entries []*Entry, evaluator store
 	})
 	if err == nil {
 		f.round = round{
-			ctx: ctx, evaluator: evaluator, now: l.opts.Now, start: l.opts.Now(), maxBytes: max(maxBytes, 0), spareBytes: max(maxBytes, 0),
+			ctx: ctx, evaluator: evaluator, now: l.opts.Now, start: l.opts.Now(),
+			maxBytes: max(maxBytes, 0), spareBytes: max(maxBytes, 0),
 			allowances: make(map[string]*allowance), callBatches: callBatches,
 		}
 		err = f.applyAll(entries)
@@ -70,8 +72,8 @@ func (l *Ledger) Evaluate(ctx context.Context, entries []*Entry, evaluator store
 
 func (e *Entry) hasCalls() bool { return e.Type == EntryBatch && e.Batch.Calls > 0 }
 
-// takeFork returns a fork for applying the entries. On success it pins the cache, so that the data that the fork needs is loaded
-// only once. The caller must then call unpin.
+// takeFork returns a fork for applying the entries. On success it pins the cache, so that the data
+// that the fork needs is loaded only once. The caller must then call unpin.
 func (l *Ledger) takeFork(entries []*Entry) (*fork, error) {
 	f := l.fork.Swap(nil)
 	if f == nil {
@@ -108,9 +110,10 @@ type round struct {
 	callBatches int // number of entries that have calls
 }
 
-// allowance is the part of a round that one tenant's calls have used. A tenant's deferrable calls run until it has used
-// limit.TenantTimeSlice or a quarter of the round's bytes. That keeps commits short, and leaves capacity for other tenants.
-// Both limits are divided equally among the batches. Otherwise, a node whose batch is never the first would starve.
+// allowance is the part of a round that one tenant's calls have used. A tenant's deferrable calls
+// run until it has used limit.TenantTimeSlice or a quarter of the round's bytes. That keeps commits
+// short, and leaves capacity for other tenants. Both limits are divided equally among the batches.
+// Otherwise, a node whose batch is never the first would starve.
 type allowance struct {
 	roundTime time.Duration
 
@@ -123,7 +126,8 @@ type allowance struct {
 
 // isUsedUp reports whether the tenant's further deferrable calls in the current batch must wait.
 func (r *round) isUsedUp(s *allowance) bool {
-	return s.ended || s.time > limit.TenantTimeSlice/time.Duration(r.callBatches) || s.bytes > r.maxBytes/4/r.callBatches ||
+	return s.ended || s.time > limit.TenantTimeSlice/time.Duration(r.callBatches) ||
+		s.bytes > r.maxBytes/4/r.callBatches ||
 		s.roundTime > limit.TenantEvaluationTime
 }
 
@@ -139,7 +143,8 @@ func (r *round) allowanceOf(tenant string) *allowance {
 	return s
 }
 
-// overflowCode returns the code for a call whose effects do not fit in the round. Deferring helps only if other calls took the space.
+// overflowCode returns the code for a call whose effects do not fit in the round. Deferring helps
+// only if other calls took the space.
 func (r *round) overflowCode(call *store.Op) quipu.Code {
 	if store.IsDeferrable(store.Payload(call)) && r.spareBytes < r.maxBytes {
 		return store.CodeDeferred
@@ -190,7 +195,8 @@ func (f *fork) applyAll(entries []*Entry) (err error) {
 // cloneRecords returns a batch whose records may be replaced without affecting b.
 func cloneRecords(b *store.Batch) *store.Batch {
 	return &store.Batch{
-		Records: slices.Clone(b.Records), Groups: slices.Clone(b.Groups), MaxNames: b.MaxNames, Ops: b.Ops, Bytes: b.Bytes, Calls: b.Calls,
+		Records: slices.Clone(b.Records), Groups: slices.Clone(b.Groups), MaxNames: b.MaxNames,
+		Ops: b.Ops, Bytes: b.Bytes, Calls: b.Calls,
 	}
 }
 
@@ -250,7 +256,8 @@ func (f *fork) evaluate(op *store.Op) (fx effects) {
 		fx.code = quipu.CodeInvalid
 	case f.tx.call.Deferrable && r.isUsedUp(allowance):
 		fx.code = store.CodeDeferred
-	case start.Sub(r.start) > limit.EvaluationTime || allowance.roundTime > limit.TenantEvaluationTime || r.ctx.Err() != nil:
+	case start.Sub(r.start) > limit.EvaluationTime || allowance.roundTime > limit.TenantEvaluationTime ||
+		r.ctx.Err() != nil:
 		fx.code = quipu.CodeBusy
 	default:
 		fx, bytes = f.tx.run(op, r.evaluator, reservedBytes(op)+r.spareBytes)
@@ -263,8 +270,8 @@ func (f *fork) evaluate(op *store.Op) (fx effects) {
 	return fx
 }
 
-// admitReplay replaces a call that is a retry, and reports whether it may return the stored reply. The reply counts toward
-// Batch.Bytes, because it is stored again with the batch's results.
+// admitReplay replaces a call that is a retry, and reports whether it may return the stored reply.
+// The reply counts toward Batch.Bytes, because it is stored again with the batch's results.
 func (f *fork) admitReplay(op *store.Op, stored *store.Receipt) bool {
 	if len(stored.Result.Reply) > reservedBytes(op)+f.round.spareBytes {
 		code, allowance := f.round.overflowCode(op), f.round.allowanceOf(op.Tenant)

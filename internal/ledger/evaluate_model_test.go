@@ -13,7 +13,8 @@ import (
 	"github.com/quipudb/quipu/internal/testutil/storetest"
 )
 
-// TestEvaluateAgainstModel checks that evaluating entries and then applying their effects equals running the calls on the model.
+// TestEvaluateAgainstModel checks that evaluating entries and then applying their effects equals
+// running the calls on the model.
 func TestEvaluateAgainstModel(t *testing.T) {
 	seeds := uint64(16)
 	if testing.Short() {
@@ -63,7 +64,9 @@ func (h *modelHarness) nextEntry(index uint64) *expectedEntry {
 		h.model.Begin(h.now, "n", h.incarnation)
 		h.ended = old
 	case 1:
-		x.Type, x.Settings = EntrySettings, Settings{RetentionMs: testRetentionMs / (1 + 19*h.rng.Int64N(2)), MaxClockSkewMs: 5_000}
+		x.Type, x.Settings = EntrySettings, Settings{
+			RetentionMs: testRetentionMs / (1 + 19*h.rng.Int64N(2)), MaxClockSkewMs: 5_000,
+		}
 		h.model.SetSettings(h.now, model.Settings(x.Settings))
 	default:
 		x.Type, x.Incarnation, x.Sequence = EntryBatch, h.incarnation, h.sequence+1
@@ -121,7 +124,8 @@ func (h *modelHarness) randomRound(step int) {
 		h.compareResults(step, status, got, x.batch)
 		if f := h.ledger.fork.Load(); i == lastCalls && status == store.Applied {
 			if _, sum := h.ledger.Checksum(); sum != f.meta.checksum || !reflect.DeepEqual(f.results, got.Results) {
-				h.t.Fatalf("step %d, entry %d: the fork differs from the ledger\n got %+v\nwant %+v", step, i, f.results, got.Results)
+				h.t.Fatalf("step %d, entry %d: the fork differs from the ledger\n got %+v\nwant %+v",
+					step, i, f.results, got.Results)
 			}
 		}
 	}
@@ -141,7 +145,8 @@ func (h *modelHarness) randomRound(step int) {
 	}
 }
 
-// evaluate calls Evaluate, and checks that the ledger's metadata is unchanged. A memStorage sometimes starts a checkpoint meanwhile.
+// evaluate calls Evaluate, and checks that the ledger's metadata is unchanged. A memStorage
+// sometimes starts a checkpoint meanwhile.
 func (h *modelHarness) evaluate(entries []*Entry) {
 	h.t.Helper()
 	state := func() []byte {
@@ -165,7 +170,8 @@ func (h *modelHarness) evaluate(entries []*Entry) {
 	}
 	for _, e := range entries {
 		if e.hasCalls() || e.Batch != nil && len(AppendEntry(nil, e)) > e.Batch.Bytes+64 {
-			h.t.Fatalf("entry %d has %d calls, and %d bytes for a bound of %d", e.Index, e.Batch.Calls, len(AppendEntry(nil, e)), e.Batch.Bytes)
+			h.t.Fatalf("entry %d has %d calls, and %d bytes for a bound of %d",
+				e.Index, e.Batch.Calls, len(AppendEntry(nil, e)), e.Batch.Bytes)
 		}
 	}
 }

@@ -200,7 +200,9 @@ func TestCallsThatAreNotEvaluated(t *testing.T) {
 	cl.evaluate(atomic)
 	cl.expectApplied("aborted, invalid", atomic)
 
-	rewind, rewound := &Entry{Index: cl.meta.index + 1, Type: EntryRewind, Timestamp: testStartTime, Rewind: 1}, cl.entry(1, call)
+	rewind, rewound := &Entry{
+		Index: cl.meta.index + 1, Type: EntryRewind, Timestamp: testStartTime, Rewind: 1,
+	}, cl.entry(1, call)
 	if err := cl.Evaluate(t.Context(), []*Entry{rewind, rewound}, cl.procedures, cl.maxBytes); err == nil {
 		t.Error("a call after a rewind was evaluated, want an error")
 	}
@@ -223,13 +225,16 @@ func TestCallsThatAreNotEvaluated(t *testing.T) {
 	cl.expect("unsupported", call)
 }
 
-// TestOperationsThatCallsCannotRun checks that a procedure cannot produce an entry that is malformed or leaves its tenant.
+// TestOperationsThatCallsCannotRun checks that a procedure cannot produce an entry that is
+// malformed or leaves its tenant.
 func TestOperationsThatCallsCannotRun(t *testing.T) {
 	otherTenant := op(store.OpAdd, "n", 1)
 	otherTenant.Tenant = "other"
 	for i, o := range []store.Op{
-		otherTenant, withKey(op(store.OpAdd, "n", 1), "k"), op(store.OpDropAll, "n", 0), op(store.OpAdd, "", 1), callOp("run", "n"),
-		op(store.OpGet, strings.Repeat("n", 1<<16), 0), op(store.OpAdd, "n", 1, store.Options{If: store.Precondition{Kind: 99}}),
+		otherTenant, withKey(op(store.OpAdd, "n", 1), "k"), op(store.OpDropAll, "n", 0),
+		op(store.OpAdd, "", 1), callOp("run", "n"),
+		op(store.OpGet, strings.Repeat("n", 1<<16), 0),
+		op(store.OpAdd, "n", 1, store.Options{If: store.Precondition{Kind: 99}}),
 	} {
 		t.Run(strconv.Itoa(i), func(t *testing.T) {
 			cl := newCallLedger(t, procedures{"run": incrementThen(func(tx store.Tx) string { return do(tx, o).Code.String() })})
@@ -238,7 +243,8 @@ func TestOperationsThatCallsCannotRun(t *testing.T) {
 	}
 }
 
-// TestAbortedCallInNewTenant checks that the empty tenant that an aborted call leaves in the fork does not affect later calls.
+// TestAbortedCallInNewTenant checks that the empty tenant that an aborted call leaves in the fork
+// does not affect later calls.
 func TestAbortedCallInNewTenant(t *testing.T) {
 	procs := procedures{
 		"abort": func(tx store.Tx) (string, bool) {
@@ -246,7 +252,8 @@ func TestAbortedCallInNewTenant(t *testing.T) {
 			return "", false
 		},
 		"create": func(tx store.Tx) (string, bool) {
-			return do(tx, op(store.OpAdd, "n", 1, store.Options{If: store.Precondition{Kind: store.IfAbsent, Revision: 1}})).Code.String(), true
+			return do(tx, op(store.OpAdd, "n", 1, store.Options{If: store.Precondition{Kind: store.IfAbsent, Revision: 1}})).
+				Code.String(), true
 		},
 	}
 	abort, dropAll, create := callOp("abort"), store.Op{Kind: store.OpDropAll}, callOp("create")
@@ -290,7 +297,8 @@ func TestEvaluatedEntryAtAnotherPosition(t *testing.T) {
 
 func TestEffectsApplyAtomically(t *testing.T) {
 	cl := newCallLedger(t, procedures{"increment": increment})
-	cl.expectApplied("busy", cl.entry(0, effectsOp(quipu.CodeOK, op(store.OpAdd, "n", 1), itemOp(store.OpAddItem, "n", "i"))))
+	cl.expectApplied("busy",
+		cl.entry(0, effectsOp(quipu.CodeOK, op(store.OpAdd, "n", 1), itemOp(store.OpAddItem, "n", "i"))))
 	cl.expect("ok 1", callOp("increment"))
 }
 
@@ -301,7 +309,8 @@ func TestEvaluateLimitsGrowth(t *testing.T) {
 	e := cl.entry(0, large, large, callOp("large", "n"), callOp("increment", "n"))
 	before := e.Batch.Bytes
 	if cl.evaluate(e); e.Batch.Bytes > before+cl.maxBytes || e.Batch.Bytes < limit.StoredReplyBytes {
-		t.Errorf("the batch has grown from %d to %d bytes, want one reply and at most %d more bytes", before, e.Batch.Bytes, cl.maxBytes)
+		t.Errorf("the batch has grown from %d to %d bytes, want one reply and at most %d more bytes",
+			before, e.Batch.Bytes, cl.maxBytes)
 	}
 	cl.expectApplied("ok, busy, busy, ok 2", e)
 	if retry := cl.expect("ok", large)[0]; !retry.Replayed || len(retry.Reply) != limit.StoredReplyBytes {
@@ -391,7 +400,8 @@ func TestEvaluateTimeLimits(t *testing.T) {
 	})
 }
 
-// TestListingRemovedItemsIsBounded covers listings that take a long time, but return too few entries to reach another limit.
+// TestListingRemovedItemsIsBounded covers listings that take a long time, but return too few
+// entries to reach another limit.
 func TestListingRemovedItemsIsBounded(t *testing.T) {
 	const removed = 1000
 	churn := func(tx store.Tx) string {
@@ -416,12 +426,14 @@ func TestListingRemovedItemsIsBounded(t *testing.T) {
 		cl := newCallLedger(t, procedures{
 			"increment": increment, "churn": incrementThen(churn), "few": list(allowed), "many": list(allowed + 1),
 		})
-		cl.expect("ok, busy, ok", callOp("churn", "n"), callOp("many", "n"), callOp("few", "n"))       // removed in the fork
-		cl.expect("busy, ok, ok 4", callOp("many", "n"), callOp("few", "n"), callOp("increment", "n")) // removed in the parent
+		cl.expect("ok, busy, ok", callOp("churn", "n"), callOp("many", "n"), callOp("few", "n")) // removed in the fork
+		// Removed in the parent.
+		cl.expect("busy, ok, ok 4", callOp("many", "n"), callOp("few", "n"), callOp("increment", "n"))
 	})
 }
 
-// TestEvaluateAllowances checks that a tenant's slow or large calls wait for the next round, and do not affect other tenants.
+// TestEvaluateAllowances checks that a tenant's slow or large calls wait for the next round, and do
+// not affect other tenants.
 func TestEvaluateAllowances(t *testing.T) {
 	deferrable := func(input string) store.Op {
 		o := callOp(input, "n")
@@ -466,7 +478,9 @@ func TestEvaluateAllowances(t *testing.T) {
 
 // TestEvaluateDuringCheckpoints checks that a fork sees one state while another goroutine flushes and evicts it.
 func TestEvaluateDuringCheckpoints(t *testing.T) {
-	cl := newColdLedger(t, procedures{"increment": increment, "sum": func(tx store.Tx) (string, bool) { return readCounters(tx), true }})
+	cl := newColdLedger(t, procedures{
+		"increment": increment, "sum": func(tx store.Tx) (string, bool) { return readCounters(tx), true },
+	})
 	cl.memory.ledger = nil // Apply may have to fetch an evicted name under the lock
 	cl.SetCacheBytes(1)
 	ctx, stop := context.WithCancel(t.Context())
@@ -510,7 +524,8 @@ func TestRepliesSurviveRestart(t *testing.T) {
 	}
 }
 
-// rateLimiter is a store.Evaluator that increments a call's name, and gives a new counter an expiry. It does not allocate.
+// rateLimiter is a store.Evaluator that increments a call's name, and gives a new counter an
+// expiry. It does not allocate.
 type rateLimiter struct {
 	ops     [1]store.Op
 	results [1]store.Result

@@ -10,12 +10,13 @@ import (
 	"github.com/quipudb/quipu/internal/store"
 )
 
-// fork is a private, copy-on-write continuation of a ledger, on which Evaluate applies entries before they are in the log. It is an
-// ordinary machine whose cache starts empty, and treats the parent's current state as its last checkpoint. A cache miss reads
-// the parent, and holds the parent's lock only for that lookup. The parent applies no entry meanwhile, so all reads see one state.
+// fork is a private, copy-on-write continuation of a ledger, on which Evaluate applies entries before
+// they are in the log. It is an ordinary machine whose cache starts empty, and treats the parent's
+// current state as its last checkpoint. A cache miss reads the parent, and holds the parent's lock
+// only for that lookup. The parent applies no entry meanwhile, so all reads see one state.
 //
-// A fork produces the same results and checksum as the parent will. Only its internal identifiers, such as set IDs, may differ.
-// One goroutine uses it at a time.
+// A fork produces the same results and checksum as the parent will. Only its internal identifiers,
+// such as set IDs, may differ. One goroutine uses it at a time.
 type fork struct {
 	machine
 	parent *Ledger
@@ -50,7 +51,9 @@ func (f *fork) reset(entries []*Entry) {
 	f.meta.incarnations = incarnations
 	for _, e := range entries { // other incarnations cannot affect the results
 		if inc := f.parent.meta.incarnations[e.Incarnation]; inc != nil && incarnations[inc.id] == nil {
-			incarnations[inc.id] = &incarnation{id: inc.id, node: inc.node, lastSequence: inc.lastSequence, ended: inc.ended, endedAt: inc.endedAt}
+			incarnations[inc.id] = &incarnation{
+				id: inc.id, node: inc.node, lastSequence: inc.lastSequence, ended: inc.ended, endedAt: inc.endedAt,
+			}
 		}
 	}
 	f.cache.startAt(&f.meta)

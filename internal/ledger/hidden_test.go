@@ -73,7 +73,8 @@ func TestRandomAmongHiddenNames(t *testing.T) {
 	tl := newTestLedger(t, pebblekv.Options{})
 	var ops []store.Op
 	for i := range visible * hiddenPerVisible {
-		ops = append(ops, op(store.OpAdd, fmt.Sprint(naming.HiddenPrefix, i), 1), op(store.OpAdd, fmt.Sprintf("%04d", i%visible), 1))
+		ops = append(ops, op(store.OpAdd, fmt.Sprint(naming.HiddenPrefix, i), 1),
+			op(store.OpAdd, fmt.Sprintf("%04d", i%visible), 1))
 	}
 	tl.exec(ops...)
 	late := 0

@@ -150,7 +150,8 @@ func decodeItemValue(kind store.NameType, data []byte) (number quipu.Decimal, ce
 // nameKeyOffset is the offset of the name in its key, after the prefix and the keyspace.
 const nameKeyOffset = 1 + 8
 
-// appendTenantValue encodes a tenant as five uvarints: ID, keyspace, number of names, number of hidden names, last removal.
+// appendTenantValue encodes a tenant as five uvarints: ID, keyspace, number of names, number of
+// hidden names, last removal.
 func appendTenantValue(dst []byte, s *tenantState) []byte {
 	dst = binary.AppendUvarint(dst, s.id)
 	dst = binary.AppendUvarint(dst, s.keyspace)

@@ -304,7 +304,9 @@ func (l *Ledger) Settings() Settings {
 
 // defaultSettings returns the settings in effect before the first EntrySettings.
 func defaultSettings() Settings {
-	return Settings{RetentionMs: limit.RequestIDRetention.Milliseconds(), MaxClockSkewMs: limit.MaxClockSkew.Milliseconds()}
+	return Settings{
+		RetentionMs: limit.RequestIDRetention.Milliseconds(), MaxClockSkewMs: limit.MaxClockSkew.Milliseconds(),
+	}
 }
 
 // Stats is a snapshot of a ledger's metrics.

@@ -49,7 +49,8 @@ func TestFailedApply(t *testing.T) {
 	if err := tl.Read(ctx, tl.now, ops, results); !errors.Is(err, errInjected) {
 		t.Errorf("Read: got %+v and error %v, want %v", results[0], err, errInjected)
 	}
-	if page, err := tl.List(ctx, 0, store.ListRequest{Tenant: quipu.DefaultTenant, Limit: 10}); !errors.Is(err, errInjected) {
+	if page, err := tl.List(ctx, 0, store.ListRequest{Tenant: quipu.DefaultTenant, Limit: 10}); !errors.Is(err,
+		errInjected) {
 		t.Errorf("List: got %+v and error %v, want %v", page, err, errInjected)
 	}
 
@@ -147,10 +148,13 @@ func TestManyOverflowingAdds(t *testing.T) {
 	b.Reset()
 	const times = 1 << 30
 	// In each of the two long runs of +1, only the first add fits.
-	b.AddRecord(&add, store.Hash(add.Tenant, add.Name), times, []store.Run{{Delta: -1, Times: 1}, {Delta: 1, Times: times}})
+	b.AddRecord(&add, store.Hash(add.Tenant, add.Name), times, []store.Run{
+		{Delta: -1, Times: 1}, {Delta: 1, Times: times},
+	})
 	tl.apply(&Entry{Type: EntryBatch, Incarnation: testIncarnation, Sequence: tl.sequence + 1, Batch: b})
 	r := &b.Results[0]
-	if got := r.Overflows.Count(); got != 2*times-2 || len(r.Overflows.Ranges) != 2 || r.Value != quipu.Int(math.MaxInt64) {
+	got := r.Overflows.Count()
+	if got != 2*times-2 || len(r.Overflows.Ranges) != 2 || r.Value != quipu.Int(math.MaxInt64) {
 		t.Errorf("got %d rejections in %d ranges and value %d, want %d in 2 ranges and MaxInt64",
 			got, len(r.Overflows.Ranges), r.Value.Floor(), 2*times-2)
 	}

@@ -112,8 +112,9 @@ func (c *cache) sortItems(set setKey, ld *loader) bool {
 	return c.sortChanges(ld, func(s *changeSet) bool { return s.sortedItems.sortSome(set, namesPerLock) })
 }
 
-// sortChanges sorts some keys of the change sets, and reports whether all are sorted. If not, it requests another attempt
-// from ld. Without it, nameSource and itemSource would hold the lock until they had sorted all keys.
+// sortChanges sorts some keys of the change sets, and reports whether all are sorted. If not, it
+// requests another attempt from ld. Without it, nameSource and itemSource would hold the lock until
+// they had sorted all keys.
 func (c *cache) sortChanges(ld *loader, sortSome func(*changeSet) bool) bool {
 	sorted := sortSome(c.current) && (c.frozen == nil || sortSome(c.frozen))
 	ld.again = !sorted
@@ -209,7 +210,9 @@ const maxPageScan = 4 * limit.ListPage
 // ld. The ledger's lock must be held.
 func buildPage(ld *loader, req *store.ListRequest, source *listSource, now int64) (page store.ListPage, err error) {
 	from := max(req.Prefix, successor(req.After), source.first)
-	r := kv.Range{Start: slices.Concat(source.prefix, []byte(from)), End: prefixEnd(slices.Concat(source.prefix, []byte(req.Prefix)))}
+	r := kv.Range{
+		Start: slices.Concat(source.prefix, []byte(from)), End: prefixEnd(slices.Concat(source.prefix, []byte(req.Prefix))),
+	}
 	if bytes.Compare(r.Start, r.End) >= 0 {
 		return page, nil
 	}

@@ -144,7 +144,8 @@ func testListUnsorted(t *testing.T, req store.ListRequest, create func(key strin
 	}
 }
 
-// TestRecreatedName checks that a name that is often created and removed, such as a lock, is tracked once per change set.
+// TestRecreatedName checks that a name that is often created and removed, such as a lock, is
+// tracked once per change set.
 func TestRecreatedName(t *testing.T) {
 	tl := newTestLedger(t, pebblekv.Options{})
 	for range 2 {

@@ -75,7 +75,8 @@ func (l *memLedger) commitBatch(b *store.Batch) {
 		l.t.Fatal(err)
 	}
 	l.sequence++
-	if status := l.apply(&Entry{Type: EntryBatch, Incarnation: testIncarnation, Sequence: l.sequence, Batch: b}); status != store.Applied {
+	status := l.apply(&Entry{Type: EntryBatch, Incarnation: testIncarnation, Sequence: l.sequence, Batch: b})
+	if status != store.Applied {
 		l.t.Fatalf("got status %v, want %v", status, store.Applied)
 	}
 	release()
@@ -204,7 +205,9 @@ func TestAbsentKeysAreNotFetched(t *testing.T) {
 			t.Errorf("%s: got fetches of %q, want %d keys", when, got, want)
 		}
 	}
-	writes := []store.Op{op(store.OpAdd, "x", 1, withID), itemOp(store.OpAddItem, "s", "i"), itemOp(store.OpAddItem, "s", "j")}
+	writes := []store.Op{
+		op(store.OpAdd, "x", 1, withID), itemOp(store.OpAddItem, "s", "i"), itemOp(store.OpAddItem, "s", "j"),
+	}
 	expect("new tenant", 1, writes...)
 	expect("new set", 0, itemOp(store.OpAddItem, "t", "i"), itemOp(store.OpAddItem, "t", "j"))
 	l.reopen()
@@ -258,7 +261,8 @@ func TestLargeReadIsLoadedInParts(t *testing.T) {
 		t.Fatal(err)
 	}
 	if commits != 1+3 || results[0].Value != quipu.Int(commits) || results[n-1].Value != quipu.Int(commits) {
-		t.Errorf("got %d and %d after %d commits, want the effects of 4 commits", results[0].Value.Floor(), results[n-1].Value.Floor(), commits)
+		t.Errorf("got %d and %d after %d commits, want the effects of 4 commits",
+			results[0].Value.Floor(), results[n-1].Value.Floor(), commits)
 	}
 }
 
@@ -608,9 +612,12 @@ func TestForgetIncarnation(t *testing.T) {
 	l.ForgetIncarnation([16]byte{9})
 	for range 2 {
 		for sequence := uint64(1); sequence <= 2; sequence++ {
-			e := &Entry{Type: EntryBatch, Incarnation: testIncarnation, Sequence: sequence, Batch: batchOf(op(store.OpAdd, "x", 1))}
+			e := &Entry{
+				Type: EntryBatch, Incarnation: testIncarnation, Sequence: sequence, Batch: batchOf(op(store.OpAdd, "x", 1)),
+			}
 			if status := l.apply(e); status != store.Fenced || len(l.Incarnations()) > 0 {
-				t.Errorf("batch %d: got status %v and %d incarnations, want %v and 0", sequence, status, len(l.Incarnations()), store.Fenced)
+				t.Errorf("batch %d: got status %v and %d incarnations, want %v and 0",
+					sequence, status, len(l.Incarnations()), store.Fenced)
 			}
 		}
 		l.checkpoint()
@@ -643,7 +650,8 @@ func TestGenerationWraps(t *testing.T) {
 			t.Fatalf("got size %d (error %v), want %d", size, err, i+1)
 		}
 	}
-	if n := len(slices.DeleteFunc(l.storage.pairs.Keys(), func(key string) bool { return key[0] != kv.PrefixName })); n != names {
+	n := len(slices.DeleteFunc(l.storage.pairs.Keys(), func(key string) bool { return key[0] != kv.PrefixName }))
+	if n != names {
 		t.Errorf("got %d stored names, want %d", n, names)
 	}
 }
@@ -689,14 +697,16 @@ func TestWriteSetSize(t *testing.T) {
 	replace := &store.Options{Replace: true, Expiry: ttl(20), ID: store.RequestID{Key: "k"}}
 	for _, length := range []struct{ tenant, name int }{{0, 1}, {0, naming.MaxHiddenBytes}, {quipu.MaxNameBytes, 1}} {
 		for _, last := range []store.Op{
-			{Kind: store.OpSet, Value: quipu.Int(math.MinInt64), Options: replace}, {Kind: store.OpSet, Value: smallest, Options: replace},
+			{Kind: store.OpSet, Value: quipu.Int(math.MinInt64), Options: replace},
+			{Kind: store.OpSet, Value: smallest, Options: replace},
 			{Kind: store.OpAddItem, Member: "j"}, {Kind: store.OpDelete}, {Kind: store.OpDropTenant},
 		} {
 			l := newMemLedger(t, Options{})
 			var setup, ops []store.Op
 			for i := range 50 {
 				o := last
-				o.Tenant, o.Name = fmt.Sprint(strings.Repeat("t", length.tenant), i), naming.HiddenPrefix+strings.Repeat("n", length.name-1)
+				o.Tenant, o.Name = fmt.Sprint(strings.Repeat("t", length.tenant), i),
+					naming.HiddenPrefix+strings.Repeat("n", length.name-1)
 				setup = append(setup, store.Op{Kind: store.OpAddItem, Tenant: o.Tenant, Name: o.Name, Member: "i"},
 					store.Op{Kind: store.OpExpire, Tenant: o.Tenant, Name: o.Name, Options: &store.Options{Expiry: ttl(10)}},
 					store.Op{Kind: store.OpAddItem, Tenant: fmt.Sprint("gap", i), Name: "s", Member: "i"}) // keeps ranges apart
@@ -739,7 +749,9 @@ func TestSmallCommitMemory(t *testing.T) {
 	l.Ledger.storage = discardStorage{l.storage}
 	many := counters(store.OpAdd, 100_000, 1)
 	l.commit(many...)
-	l.apply(&Entry{Type: EntryBatch, Incarnation: testIncarnation, Sequence: l.sequence + 1, Batch: batchOf(many[len(many)-1])})
+	l.apply(&Entry{
+		Type: EntryBatch, Incarnation: testIncarnation, Sequence: l.sequence + 1, Batch: batchOf(many[len(many)-1]),
+	})
 	var start, end runtime.MemStats
 	runtime.ReadMemStats(&start)
 	l.checkpoint()

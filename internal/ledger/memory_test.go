@@ -34,7 +34,9 @@ func TestDirtyBytesEstimate(t *testing.T) {
 		"long items":  func(i int) []store.Op { return []store.Op{itemOp(store.OpAddItem, "s", fmt.Sprint(long, i))} },
 		"request IDs": func(i int) []store.Op { return []store.Op{op(store.OpAdd, long, 1, id(i))} },
 		"expiring names": func(i int) []store.Op {
-			return []store.Op{op(store.OpSet, fmt.Sprint(long, i), 1, store.Options{Expiry: store.Expiry{Mode: store.ExpirySet, Ms: 1e6}})}
+			return []store.Op{
+				op(store.OpSet, fmt.Sprint(long, i), 1, store.Options{Expiry: store.Expiry{Mode: store.ExpirySet, Ms: 1e6}}),
+			}
 		},
 		"tenants": func(i int) []store.Op {
 			o := op(store.OpSet, "x", 1)
@@ -125,8 +127,10 @@ func TestEvictionKeepsUp(t *testing.T) {
 					t.Fatal(err)
 				}
 			}
-			if names, tenants := tl.cache.names.count, len(tl.cache.tenants); names > 2*namesPerEntry || tenants > 3*namesPerEntry {
-				t.Errorf("got %d cached names and %d tenants, want at most %d and %d", names, tenants, 2*namesPerEntry, 3*namesPerEntry)
+			names, tenants := tl.cache.names.count, len(tl.cache.tenants)
+			if names > 2*namesPerEntry || tenants > 3*namesPerEntry {
+				t.Errorf("got %d cached names and %d tenants, want at most %d and %d",
+					names, tenants, 2*namesPerEntry, 3*namesPerEntry)
 			}
 		})
 	}
@@ -165,7 +169,9 @@ func TestSmallerCacheFreesMemory(t *testing.T) {
 		l.commit(op(store.OpGet, "x", 0)) // leaves a hint with a high cache index
 		if unsaved > 0 {
 			l.sequence++
-			l.apply(&Entry{Type: EntryBatch, Incarnation: testIncarnation, Sequence: l.sequence, Batch: batchOf(op(store.OpAdd, "x", unsaved))})
+			l.apply(&Entry{
+				Type: EntryBatch, Incarnation: testIncarnation, Sequence: l.sequence, Batch: batchOf(op(store.OpAdd, "x", unsaved)),
+			})
 		}
 		l.SetCacheBytes(kept * entryBytes)
 		if unsaved > 0 {

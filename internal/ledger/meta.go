@@ -163,11 +163,15 @@ func (m *meta) decode(data []byte) error {
 }
 
 // errVersion is returned if the cluster uses a ledger version above MaxVersion.
-var errVersion = errors.New("the cluster uses a ledger version that this release does not support: upgrade to a newer release")
+var errVersion = errors.New(
+	"the cluster uses a ledger version that this release does not support: upgrade to a newer release")
 
 // loadMeta reads the metadata and cached results, or returns the defaults if the storage is empty.
 func loadMeta(ctx context.Context, storage kv.Storage) (m meta, found bool, err error) {
-	m = meta{version: firstVersion, settings: defaultSettings(), watermark: math.MinInt64, incarnations: make(map[[16]byte]*incarnation)}
+	m = meta{
+		version: firstVersion, settings: defaultSettings(), watermark: math.MinInt64,
+		incarnations: make(map[[16]byte]*incarnation),
+	}
 	data, err := fetchValue(ctx, storage, []byte{kv.PrefixMeta})
 	if err != nil || data == nil {
 		return m, false, err
@@ -190,9 +194,9 @@ const maxTimelineSpans = 1024
 
 // extendTimeline adds the entry that was just applied to the timeline.
 //
-// The first entry of a term starts a span. That is not enough, because a majority that was rolled back uses its terms a
-// second time. It does so at a later time, so the term's first batch starts another span. Other entries would not do, because
-// a node may stamp them before its clock accounts for its downtime.
+// The first entry of a term starts a span. That is not enough, because a majority that was rolled back
+// uses its terms a second time. It does so at a later time, so the term's first batch starts another span.
+// Other entries would not do, because a node may stamp them before its clock accounts for its downtime.
 func (m *meta) extendTimeline(e *Entry, previousTerm uint64) {
 	switch {
 	case len(m.members) == 0: // a table store keeps its timeline in the ring
@@ -227,7 +231,9 @@ func (l *Ledger) Incarnations() []Incarnation {
 	defer l.mu.Unlock()
 	var out []Incarnation
 	for id, inc := range l.meta.incarnations {
-		out = append(out, Incarnation{ID: id, Node: inc.node, Index: inc.index, LastSequence: inc.lastSequence, Ended: inc.ended})
+		out = append(out, Incarnation{
+			ID: id, Node: inc.node, Index: inc.index, LastSequence: inc.lastSequence, Ended: inc.ended,
+		})
 	}
 	return out
 }

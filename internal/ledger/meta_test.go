@@ -38,7 +38,8 @@ func TestTimeline(t *testing.T) {
 	} {
 		leader, _ := timelineOf(test.entries)
 		if span, known := leader.At(applied); !known || (span == survivor.Last()) != test.want {
-			t.Errorf("%s: got timelines %v and %v, want a match at entry %d to be %t", name, survivor, leader, applied, test.want)
+			t.Errorf("%s: got timelines %v and %v, want a match at entry %d to be %t",
+				name, survivor, leader, applied, test.want)
 		}
 	}
 }

@@ -237,7 +237,8 @@ func formatRecord(b *store.Batch, j int) string {
 		return ""
 	}
 	r := b.Records[j]
-	s := fmt.Sprintf("%v %q %q %q %d x%d %v", r.Op.Kind, r.Op.Tenant, r.Op.Name, r.Op.Member, r.Op.Value.Floor(), r.Times, r.ExtraRuns)
+	s := fmt.Sprintf("%v %q %q %q %d x%d %v",
+		r.Op.Kind, r.Op.Tenant, r.Op.Name, r.Op.Member, r.Op.Value.Floor(), r.Times, r.ExtraRuns)
 	if r.Op.Options != nil {
 		s += fmt.Sprintf(" %+v", *r.Op.Options)
 	}
@@ -265,7 +266,9 @@ func (h *modelHarness) compare(l *Ledger) {
 		h.compareList(l, store.ListRequest{Target: store.ListHiddenNames, Tenant: tenant, Type: store.TypePacked, Limit: 20})
 		for _, name := range storetest.Names {
 			h.compareList(l, store.ListRequest{Target: store.ListItems, Tenant: tenant, Name: name, Limit: 2})
-			h.compareList(l, store.ListRequest{Target: store.ListItems, Tenant: tenant, Name: name, Type: store.TypeHash, Limit: 2})
+			h.compareList(l, store.ListRequest{
+				Target: store.ListItems, Tenant: tenant, Name: name, Type: store.TypeHash, Limit: 2,
+			})
 			ops := []store.Op{
 				{Kind: store.OpStat, Tenant: tenant, Name: name},
 				{Kind: store.OpHasItem, Tenant: tenant, Name: name, Member: "i2"},
@@ -351,7 +354,8 @@ func (h *modelHarness) compareList(l *Ledger, req store.ListRequest) {
 			h.t.Fatal(err)
 		}
 		want := h.model.List(req)
-		if len(got.Entries) != len(want.Entries) || got.More != want.More || len(want.Entries) > 0 && !reflect.DeepEqual(got, want) {
+		if len(got.Entries) != len(want.Entries) || got.More != want.More ||
+			len(want.Entries) > 0 && !reflect.DeepEqual(got, want) {
 			h.t.Fatalf("list %+v\n got %+v\nwant %+v", req, got, want)
 		}
 		if !got.More {
@@ -391,8 +395,8 @@ func TestAgainstModel(t *testing.T) {
 	}
 }
 
-// TestDropAllIsRemovalInEveryTenant checks that IfAbsent gives the same answer for a new tenant, whether or not a write that was
-// rolled back, or one after the dropAll, has created its record.
+// TestDropAllIsRemovalInEveryTenant checks that IfAbsent gives the same answer for a new tenant,
+// whether or not a write that was rolled back, or one after the dropAll, has created its record.
 func TestDropAllIsRemovalInEveryTenant(t *testing.T) {
 	ifAbsent := func(tenant string, revision uint64) store.Op {
 		opts := &store.Options{If: store.Precondition{Kind: store.IfAbsent, Revision: revision}}
@@ -582,7 +586,9 @@ func (h *modelHarness) sweep() {
 			b.Add(&ops[i], hash, false /* coalesce */)
 		}
 		h.sequence++
-		h.withLoaded(a, func() { h.apply(&Entry{Type: EntryBatch, Incarnation: h.incarnation, Sequence: h.sequence, Batch: a}) })
+		h.withLoaded(a, func() {
+			h.apply(&Entry{Type: EntryBatch, Incarnation: h.incarnation, Sequence: h.sequence, Batch: a})
+		})
 		h.model.Apply(h.now, h.incarnation, h.sequence, b)
 	}
 }

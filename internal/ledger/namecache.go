@@ -66,7 +66,8 @@ const (
 	entryTracked
 )
 
-// entryExtra holds the fields that only item sets, hashes, packed values, expiring names and counters with a fraction need.
+// entryExtra holds the fields that only item sets, hashes, packed values, expiring names and
+// counters with a fraction need.
 type entryExtra struct {
 	expireAt int64
 	set      uint64

@@ -42,7 +42,8 @@ func TestQuotasDoNotDependOnCache(t *testing.T) {
 		}
 	}
 	if names := h.ledger.cache.names; names.bytes != 0 || len(names.packed.free) != int(names.packed.next) {
-		t.Errorf("the empty cache has %d bytes, and has freed %d of %d values", names.bytes, len(names.packed.free), names.packed.next)
+		t.Errorf("the empty cache has %d bytes, and has freed %d of %d values",
+			names.bytes, len(names.packed.free), names.packed.next)
 	}
 	h.compare(h.ledger)
 	h.compare(warm)
@@ -87,7 +88,8 @@ func TestColdQuotasAreLoaded(t *testing.T) {
 			before := l.storage.fetches
 			res := l.commit(quotaOp(action, reservation, l.now))
 			if n := l.storage.fetches - before; res.Code != quipu.CodeOK || l.cache.misses > 0 || n > maxFetches {
-				t.Errorf("action %d after %v: got %v with %d fetches, %d of them by Apply", action, idle, res.Code, n, l.cache.misses)
+				t.Errorf("action %d after %v: got %v with %d fetches, %d of them by Apply",
+					action, idle, res.Code, n, l.cache.misses)
 			}
 		}
 	}

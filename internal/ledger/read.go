@@ -36,8 +36,8 @@ func (l *Ledger) Resident(ops []store.Op, hashes []uint64, hints []uint32) bool 
 	return true
 }
 
-// prefetch loads the memory that resident needs for up to prefetchWidth operations into the CPU cache. Each step has its own
-// short loop, so that its cache misses overlap. The caller must use the result.
+// prefetch loads the memory that resident needs for up to prefetchWidth operations into the CPU cache.
+// Each step has its own short loop, so that its cache misses overlap. The caller must use the result.
 func (c *cache) prefetch(ops []store.Op, hashes []uint64) (sink uint64) {
 	for _, hash := range hashes {
 		sink ^= c.names.prefetch(hash)

@@ -71,7 +71,9 @@ func TestFullyCachedTenant(t *testing.T) {
 		t.Fatal(err)
 	}
 	tl.onRead = func() error { t.Error("unexpected disk read"); return nil }
-	for _, o := range []store.Op{op(store.OpAdd, "new", 1), itemOp(store.OpAddItem, "set", "i"), op(store.OpGet, "none", 0)} {
+	for _, o := range []store.Op{
+		op(store.OpAdd, "new", 1), itemOp(store.OpAddItem, "set", "i"), op(store.OpGet, "none", 0),
+	} {
 		if !tl.Resident([]store.Op{o}, nil, nil) {
 			t.Errorf("Resident for %v of a new name: got false, want true", o.Kind)
 		}

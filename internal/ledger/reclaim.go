@@ -67,8 +67,8 @@ func (l *DiskLedger) Reclaim(ctx context.Context, exhaustive bool) (more bool, e
 	return more, err
 }
 
-// ExpiryScan is the progress of DeleteStaleExpiries. With the zero value, the first call starts a scan, because a tenant
-// may have been dropped before the ledger was opened.
+// ExpiryScan is the progress of DeleteStaleExpiries. With the zero value, the first call starts a
+// scan, because a tenant may have been dropped before the ledger was opened.
 type ExpiryScan struct {
 	nextAt uint64 // the value of Ledger.tenantDrops from which another scan is needed
 	cursor []byte // the next key to scan, or nil between scans
@@ -77,8 +77,9 @@ type ExpiryScan struct {
 // IsRunning reports whether a scan has begun and not ended.
 func (s *ExpiryScan) IsRunning() bool { return s.cursor != nil }
 
-// DeleteStaleExpiries scans the next part of the expiry index, and passes the keys of dropped tenants to remove, in order.
-// That cannot conflict with a checkpoint, because such keys are never written again. It returns false if no scan is needed.
+// DeleteStaleExpiries scans the next part of the expiry index, and passes the keys of dropped
+// tenants to remove, in order. That cannot conflict with a checkpoint, because such keys are never
+// written again. It returns false if no scan is needed.
 func (l *Ledger) DeleteStaleExpiries(
 	ctx context.Context, scan *ExpiryScan, remove func(context.Context, *kv.Buffer) error,
 ) (scanned bool, err error) {
@@ -123,7 +124,8 @@ func newExpiryFilter(ctx context.Context, storage kv.Storage, firstLiveKeyspace 
 // findStale returns the stale keys in the next part of the expiry index, and the start of the remainder or nil.
 func (f *expiryFilter) findStale(start []byte) (stale *kv.Buffer, next []byte, err error) {
 	stale, next = new(kv.Buffer), start
-	for fetches, size := 0, 0; next != nil && fetches < expiryKeysPerStep/pairsPerFetch && size < staleBytesPerStep; fetches++ {
+	for fetches, size := 0, 0; next != nil && fetches < expiryKeysPerStep/pairsPerFetch &&
+		size < staleBytesPerStep; fetches++ {
 		var part kv.Buffer // a copy, because isStale cannot read the storage during a scan
 		next, err = scanPart(f.ctx, f.storage, expiriesFrom(next), pairsPerFetch, func(key, value []byte) error {
 			part.Add(key, value)

@@ -342,7 +342,8 @@ func TestExportAgainstModel(t *testing.T) {
 func TestExportOmitsExpiredNames(t *testing.T) {
 	tl := newCompactingLedger(t, pebblekv.Options{})
 	tl.exec(expiringCounters(3, 10)...)
-	seen := tl.exec(op(store.OpSet, "live", 7, store.Options{Expiry: store.Expiry{Mode: store.ExpirySet, Ms: 11}})).Revision
+	seen := tl.exec(op(store.OpSet, "live", 7, store.Options{Expiry: store.Expiry{Mode: store.ExpirySet, Ms: 11}})).
+		Revision
 	tl.advanceClock(10)
 	tl.checkpoint()
 	tl.opts.FS = exportAndImport(t, tl.DiskLedger, tl.opts.FS)

@@ -39,8 +39,8 @@ type renameSources map[tenantName][]string
 
 type tenantName struct{ tenant, name string }
 
-// maxRenameSources limits the other names whose items LoadBatches loads for one operation. Without a limit, many renames to
-// one name and many operations on that name would need a quadratic number of keys.
+// maxRenameSources limits the other names whose items LoadBatches loads for one operation. Without a
+// limit, many renames to one name and many operations on that name would need a quadratic number of keys.
 const maxRenameSources = 8
 
 // add records op if it is a rename.
@@ -73,11 +73,12 @@ func (r renameSources) of(tenant, name string) []string {
 // readAheadItems is the number of upcoming items that are read together after a cache miss.
 const readAheadItems = 256
 
-// readAhead adds the items that the loaded batches use after item to missing. set is the set or hash that name now holds.
+// readAhead adds the items that the loaded batches use after item to missing. set is the set or
+// hash that name now holds.
 //
-// LoadBatches cannot load all items in advance, because the outcome of a rename can depend on an item that an earlier rename
-// has moved. Reading ahead limits the sequential reads to one per rename, plus one per readAheadItems operations.
-// store.MaxEncodedOpSize limits the number of renames.
+// LoadBatches cannot load all items in advance, because the outcome of a rename can depend on an item
+// that an earlier rename has moved. Reading ahead limits the sequential reads to one per rename, plus
+// one per readAheadItems operations. store.MaxEncodedOpSize limits the number of renames.
 func (c *cache) readAhead(name tenantName, set setKey, item string, missing *missingKeys) {
 	upcoming := c.upcomingItems[name]
 	i := slices.Index(upcoming, item)

@@ -11,8 +11,8 @@ import (
 	"github.com/quipudb/quipu/internal/store"
 )
 
-// TestLoadBatchesFollowsRenames checks that Apply reads nothing for a field that a chain of renames has moved, unless the
-// chain exceeds maxRenameSources. The result must be right in both cases.
+// TestLoadBatchesFollowsRenames checks that Apply reads nothing for a field that a chain of renames
+// has moved, unless the chain exceeds maxRenameSources. The result must be right in both cases.
 func TestLoadBatchesFollowsRenames(t *testing.T) {
 	for renames, wantMisses := range map[int]uint64{1: 0, maxRenameSources: 0, maxRenameSources + 1: 1} {
 		l := newMemLedger(t, Options{})
@@ -29,13 +29,15 @@ func TestLoadBatchesFollowsRenames(t *testing.T) {
 		}
 		got := l.commit(append(ops, add)...)
 		if misses := l.Stats().ApplyCacheMisses; got.Value != quipu.Int(10) || misses != wantMisses {
-			t.Errorf("%d renames: got the value %d and %d cache misses, want 10 and %d", renames, got.Value.Floor(), misses, wantMisses)
+			t.Errorf("%d renames: got the value %d and %d cache misses, want 10 and %d",
+				renames, got.Value.Floor(), misses, wantMisses)
 		}
 	}
 }
 
-// TestReadAheadAfterRenames fills a commit with long chains of renames, each followed by writes to stored fields. The number of
-// sequential reads must stay small, both in Apply and on the fork that evaluates a later call.
+// TestReadAheadAfterRenames fills a commit with long chains of renames, each followed by writes to
+// stored fields. The number of sequential reads must stay small, both in Apply and on the fork that
+// evaluates a later call.
 func TestReadAheadAfterRenames(t *testing.T) {
 	const maxFetches = 600
 	for _, fields := range []int{1, 5000} {
@@ -106,6 +108,7 @@ func TestRenameOfExpiredNames(t *testing.T) {
 	size, err := tl.Size(t.Context(), quipu.DefaultTenant)
 	got := tl.read(op(store.OpGet, "target", 0))
 	if err != nil || !slices.Equal(moved, []bool{false, true}) || got.Value != quipu.Int(2) || size != 1 {
-		t.Errorf("got moves %v, %+v and %d names (error %v), want only the second move, the value 2 and 1 name", moved, got, size, err)
+		t.Errorf("got moves %v, %+v and %d names (error %v), want only the second move, the value 2 and 1 name",
+			moved, got, size, err)
 	}
 }

@@ -48,7 +48,9 @@ func scanView(view kv.RangeView, visit kv.VisitFunc) (next []byte, err error) {
 
 // scanPart fetches and visits about the first limit pairs in r. It returns the start of the remainder, or nil
 // if the scan has ended.
-func scanPart(ctx context.Context, storage kv.Storage, r kv.Range, limit int, visit kv.VisitFunc) (next []byte, err error) {
+func scanPart(
+	ctx context.Context, storage kv.Storage, r kv.Range, limit int, visit kv.VisitFunc,
+) (next []byte, err error) {
 	view, err := storage.FetchRange(ctx, r, limit)
 	if err != nil {
 		return nil, err

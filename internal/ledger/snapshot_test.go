@@ -18,7 +18,8 @@ func TestSnapshotOnFailingDisk(t *testing.T) {
 	errInjected := errors.New("injected")
 	countdown := -1 // writes until the injected failure; negative disables it
 	fs := errorfs.Wrap(vfs.NewMem(), errorfs.InjectorFunc(func(op errorfs.Op) error {
-		if !strings.HasPrefix(op.Path, "copy") || op.Kind.ReadOrWrite() != errorfs.OpIsWrite || op.Kind == errorfs.OpFileClose {
+		if !strings.HasPrefix(op.Path, "copy") || op.Kind.ReadOrWrite() != errorfs.OpIsWrite ||
+			op.Kind == errorfs.OpFileClose {
 			return nil
 		}
 		countdown--
@@ -27,7 +28,9 @@ func TestSnapshotOnFailingDisk(t *testing.T) {
 		}
 		return nil
 	}))
-	l, err := Open(Options{}, pebblekv.Options{FS: fs, Dir: "state", OnFatal: func(err error) { t.Errorf("unexpected fatal error: %v", err) }})
+	l, err := Open(Options{}, pebblekv.Options{
+		FS: fs, Dir: "state", OnFatal: func(err error) { t.Errorf("unexpected fatal error: %v", err) },
+	})
 	if err != nil {
 		t.Fatal(err)
 	}

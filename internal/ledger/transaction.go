@@ -10,8 +10,9 @@ import (
 	"github.com/quipudb/quipu/internal/store"
 )
 
-// transaction implements store.Tx for the call that a fork is evaluating. It applies operations to the fork, and encodes the
-// writes that succeed. It removes all traces of the other writes, because the parent will never see them.
+// transaction implements store.Tx for the call that a fork is evaluating. It applies operations to
+// the fork, and encodes the writes that succeed. It removes all traces of the other writes, because
+// the parent will never see them.
 type transaction struct {
 	fork     *fork
 	running  bool
@@ -53,8 +54,8 @@ func (tx *transaction) rollBack(to *callSavepoint) {
 	f.meta.checksum, tx.writes, tx.bytes = to.checksum, tx.writes[:to.writes], to.bytes
 }
 
-// run evaluates tx.call. It returns the effects, which are valid until the next call, and their cost in Batch.Bytes. The writes
-// remain applied if the code is CodeOK.
+// run evaluates tx.call. It returns the effects, which are valid until the next call, and their
+// cost in Batch.Bytes. The writes remain applied if the code is CodeOK.
 func (tx *transaction) run(op *store.Op, evaluator store.Evaluator, maxBytes int) (fx effects, bytes int) {
 	tx.running, tx.tenant, tx.maxBytes, tx.overflow = true, op.Tenant, maxBytes, tx.fork.round.overflowCode(op)
 	tx.writes, tx.bytes, tx.readTime, tx.failure = tx.writes[:0], 0, 0, quipu.CodeOK

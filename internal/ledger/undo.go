@@ -7,9 +7,9 @@ import (
 	"github.com/quipudb/quipu/internal/reuse"
 )
 
-// undoLog holds the state that the running all-or-nothing group or call has replaced. Each list is ordered from oldest to
-// newest. The lists describe independent parts of the state, so their relative order does not matter. They are
-// reused, so a group does not allocate.
+// undoLog holds the state that the running all-or-nothing group or call has replaced. Each list is
+// ordered from oldest to newest. The lists describe independent parts of the state, so their
+// relative order does not matter. They are reused, so a group does not allocate.
 type undoLog struct {
 	enabled bool // a group is running
 
@@ -52,7 +52,8 @@ func (c *cache) beginGroup() savepoint {
 	return c.savepoint()
 }
 
-// savepoint returns the current state of a running group. It is valid until endGroup or a rollback to an earlier savepoint.
+// savepoint returns the current state of a running group. It is valid until endGroup or a rollback
+// to an earlier savepoint.
 func (c *cache) savepoint() savepoint {
 	u, m := &c.undo, c.meta
 	u.savedTenants = len(u.tenants)

@@ -51,8 +51,8 @@ func (g *VersionGate) Allows(ops []store.Op) bool {
 	return true
 }
 
-// Check returns quipu.ErrNotReady unless the log supports all of ops. If that is not known yet, Check calls version, which
-// returns the log's committed version or any lower number.
+// Check returns quipu.ErrNotReady unless the log supports all of ops. If that is not known yet,
+// Check calls version, which returns the log's committed version or any lower number.
 func (g *VersionGate) Check(ops []store.Op, version func() uint64) error {
 	if known := g.known.Load(); !g.Allows(ops) {
 		g.known.CompareAndSwap(known, max(known, version()))

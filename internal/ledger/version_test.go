@@ -25,13 +25,15 @@ func TestNextVersion(t *testing.T) {
 	old, next := op(store.OpAdd, "old", 1), op(store.OpAdd, "next", 1)
 	cl := newCallLedger(t, procedures{"next": incrementThen(func(tx store.Tx) string { do(tx, next); return "" })})
 	var gate VersionGate
-	if err := gate.Check([]store.Op{old, next}, cl.Version); !errors.Is(err, quipu.ErrNotReady) || !gate.Allows([]store.Op{old}) {
+	err := gate.Check([]store.Op{old, next}, cl.Version)
+	if !errors.Is(err, quipu.ErrNotReady) || !gate.Allows([]store.Op{old}) {
 		t.Errorf("before the upgrade: got %v, want only the new operation to be rejected", err)
 	}
 	cl.expect("not-ready", callOp("next"))
 
 	cl.apply(&Entry{Index: cl.meta.index + 1, Type: EntryVersion, Version: MaxVersion})
-	for _, version := range []func() uint64{cl.Version, func() uint64 { return 0 }} { // a failed query does not close the gate
+	// A failed query does not close the gate.
+	for _, version := range []func() uint64{cl.Version, func() uint64 { return 0 }} {
 		if err := gate.Check([]store.Op{old, next}, version); err != nil {
 			t.Errorf("after the upgrade: %v", err)
 		}

@@ -62,8 +62,8 @@ const (
 	EffectsBytes = 256 << 10
 	// StoredReplyBytes limits the reply of a procedure call that has a request ID, because it is stored with the ID.
 	StoredReplyBytes = 4 << 10
-	// CallSkippedItems limits the removed items and fields that the listings of one procedure call skip. They remain in memory until
-	// the next checkpoint.
+	// CallSkippedItems limits the removed items and fields that the listings of one procedure call
+	// skip. They remain in memory until the next checkpoint.
 	CallSkippedItems = 100_000
 	// CallReadTime limits the time that one procedure call waits for data that is not cached.
 	CallReadTime = 500 * time.Millisecond

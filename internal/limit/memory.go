@@ -51,8 +51,8 @@ func DivideMemory(total int64) Memory {
 	}
 }
 
-// ForTableStore returns the division for a node of a table store. Its block cache is larger, because that holds the Bloom
-// filters, and each miss is a request to the database.
+// ForTableStore returns the division for a node of a table store. Its block cache is larger,
+// because that holds the Bloom filters, and each miss is a request to the database.
 func (m Memory) ForTableStore() Memory {
 	m.NameCache = m.total / 8
 	m.BlockCache = m.total / 16 * 3

@@ -59,10 +59,13 @@ type Calendar struct {
 	Revision uint64
 }
 
-// Watch returns a watch that fails if, since the read, the tenant has been deleted or a field of naming.CalendarHash has
-// changed. Every group that depends on the calendar must have this watch. The calendar must be fixed.
+// Watch returns a watch that fails if, since the read, the tenant has been deleted or a field of
+// naming.CalendarHash has changed. Every group that depends on the calendar must have this watch.
+// The calendar must be fixed.
 func (c *Calendar) Watch() store.Watch {
-	return store.Watch{Tenant: c.Tenant, Name: naming.CalendarHash, If: store.Precondition{Kind: store.IfRevision, Revision: c.Revision}}
+	return store.Watch{
+		Tenant: c.Tenant, Name: naming.CalendarHash, If: store.Precondition{Kind: store.IfRevision, Revision: c.Revision},
+	}
 }
 
 // CloseOp returns the operation that sets ClosedBefore. It must be committed with the watch.
@@ -70,8 +73,8 @@ func (c *Calendar) CloseOp(before time.Time) store.Op {
 	return c.SetOp(closedField, before.UnixMilli())
 }
 
-// ErasureOp returns the operation that sets HasErasures, and makes the watches of earlier reads fail. It must be committed
-// with the watch.
+// ErasureOp returns the operation that sets HasErasures, and makes the watches of earlier reads
+// fail. It must be committed with the watch.
 func (c *Calendar) ErasureOp() store.Op {
 	return c.SetOp(erasuresField, 1)
 }
@@ -90,8 +93,10 @@ func calendarOp(kind store.Kind, tenant, field string, value int64) store.Op {
 	return store.Op{Kind: kind, Tenant: tenant, Name: naming.CalendarHash, Member: field, Value: quipu.Int(value)}
 }
 
-var errOldFormat = &quipu.Error{Code: quipu.CodeWrongKind, Message: "the tenant's usage history and quotas are in the format of an " +
-	"earlier build; export its reports with that build, and then use a new tenant"}
+var errOldFormat = &quipu.Error{
+	Code: quipu.CodeWrongKind, Message: "the tenant's usage history and quotas are in the format of an " +
+		"earlier build; export its reports with that build, and then use a new tenant",
+}
 
 // ReadCalendar returns a tenant's calendar. It writes nothing.
 func ReadCalendar(ctx context.Context, r store.Reader, cfg *Config, tenant string) (*Calendar, error) {
@@ -106,7 +111,10 @@ func ReadCalendar(ctx context.Context, r store.Reader, cfg *Config, tenant strin
 	if zone.Existed && !zone.MemberExisted {
 		return nil, errOldFormat
 	}
-	c := &Calendar{Tenant: tenant, Now: time.UnixMilli(zone.Now), Fixed: zone.Existed, HasErasures: erasures > 0, Revision: zone.Revision}
+	c := &Calendar{
+		Tenant: tenant, Now: time.UnixMilli(zone.Now), Fixed: zone.Existed, HasErasures: erasures > 0,
+		Revision: zone.Revision,
+	}
 	if c.Fixed {
 		c.Location, err = storedZone(ctx, r, tenant, zone.Value.Floor())
 	} else {
@@ -139,7 +147,9 @@ func storedZone(ctx context.Context, r store.Reader, tenant string, hash int64) 
 	}
 	// The name is missing if the tenant is being deleted. Another node may also have a newer database.
 	if loc, err = LoadZone(name); err != nil || naming.ZoneHash(name) != hash {
-		return nil, &quipu.Error{Code: quipu.CodeNotReady, Message: fmt.Sprintf("this node cannot load the tenant's time zone %q", name)}
+		return nil, &quipu.Error{
+			Code: quipu.CodeNotReady, Message: fmt.Sprintf("this node cannot load the tenant's time zone %q", name),
+		}
 	}
 	return loc, nil
 }

@@ -25,7 +25,9 @@ func newBackend(t *testing.T) Backend {
 }
 
 func TestLoadZoneRejectsOtherNames(t *testing.T) {
-	for _, name := range []string{"", "Local", "localtime", "utc", "+05:30", "Europe", "Asia//Tokyo", "../UTC", "Mars/Olympus", "UTC\n"} {
+	for _, name := range []string{
+		"", "Local", "localtime", "utc", "+05:30", "Europe", "Asia//Tokyo", "../UTC", "Mars/Olympus", "UTC\n",
+	} {
 		if _, err := LoadZone(name); !errors.Is(err, quipu.ErrInvalid) {
 			t.Errorf("%q: got %v, want ErrInvalid", name, err)
 		}
@@ -73,7 +75,8 @@ func TestCalendarWatch(t *testing.T) {
 		t.Fatal(err)
 	}
 	b.Do(t.Context(), []store.Op{{Kind: store.OpDropTenant, Tenant: "t"}}, nil, make([]store.Result, 1))
-	if c, err := FixCalendar(t.Context(), b, &Config{TimeZone: "Asia/Tokyo"}, "t"); err != nil || c.Location.String() != "Asia/Tokyo" {
+	if c, err := FixCalendar(t.Context(), b, &Config{TimeZone: "Asia/Tokyo"}, "t"); err != nil ||
+		c.Location.String() != "Asia/Tokyo" {
 		t.Fatalf("after the deletion: got %+v, %v; want the new zone", c, err)
 	}
 	if _, err := Commit(t.Context(), b, add, old.Watch()); !errors.Is(err, quipu.ErrPrecondition) {
@@ -105,7 +108,8 @@ func TestOldFormat(t *testing.T) {
 		if _, err := Commit(t.Context(), b, []store.Op{old}); err != nil {
 			t.Fatal(err)
 		}
-		if _, err := FixCalendar(t.Context(), b, &Config{}, "t"); err == nil || !strings.Contains(err.Error(), "earlier build") {
+		_, err := FixCalendar(t.Context(), b, &Config{}, "t")
+		if err == nil || !strings.Contains(err.Error(), "earlier build") {
 			t.Errorf("after %v: got %v, want an error about the format", old.Kind, err)
 		}
 	}
@@ -126,7 +130,8 @@ func TestValidateUsage(t *testing.T) {
 		{Config{DailyRetention: 34 * day}, "daily-retention:"},
 		{Config{DailyRetention: 1<<63 - 1}, "daily-retention:"},
 	} {
-		if err := tc.cfg.ValidateUsage(); (err == nil) != (tc.want == "") || err != nil && !strings.HasPrefix(err.Error(), tc.want) {
+		err := tc.cfg.ValidateUsage()
+		if (err == nil) != (tc.want == "") || err != nil && !strings.HasPrefix(err.Error(), tc.want) {
 			t.Errorf("%+v: got %v, want %q", tc.cfg, err, tc.want)
 		}
 	}

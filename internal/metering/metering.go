@@ -70,7 +70,8 @@ func (c *Config) ValidateUsage() error {
 	}
 	age := c.MaxEventAge()
 	if age < time.Hour || age > limit.MaxEventAge {
-		return errors.Join(append(errs, fmt.Errorf("max-event-age: %v is not between 1h and %.0fh", age, limit.MaxEventAge.Hours()))...)
+		return errors.Join(append(errs,
+			fmt.Errorf("max-event-age: %v is not between 1h and %.0fh", age, limit.MaxEventAge.Hours()))...)
 	}
 	// A month must not expire while it can still get events, or no report could include them.
 	const maxRetention = 100 * 365 * 24 * time.Hour
@@ -79,7 +80,8 @@ func (c *Config) ValidateUsage() error {
 		value time.Duration
 	}{{"hourly-retention", c.Retention(Hour)}, {"daily-retention", c.Retention(Day)}} {
 		if r.value < age || r.value > maxRetention {
-			errs = append(errs, fmt.Errorf("%s: %v is not between %v (--max-event-age) and %.0fh", r.flag, r.value, age, maxRetention.Hours()))
+			errs = append(errs,
+				fmt.Errorf("%s: %v is not between %v (--max-event-age) and %.0fh", r.flag, r.value, age, maxRetention.Hours()))
 		}
 	}
 	return errors.Join(errs...)

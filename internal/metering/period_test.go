@@ -64,11 +64,14 @@ func TestPeriod(t *testing.T) {
 		{"end of a leap year", "Europe/Berlin", Day, "2040-12-31T12:00:00Z", "2040-12-31T00:00:00+01:00", "24h"},
 		{"end of a leap year", "Australia/Sydney", Hour, "2040-12-31T12:30:00Z", "2040-12-31T23:00:00+11:00", "1h"},
 		{"leap month", "America/New_York", Month, "2400-02-29T12:00:00Z", "2400-02-01T00:00:00-05:00", "696h"},
-		{"century without a leap day", "America/New_York", Month, "2100-02-15T12:00:00Z", "2100-02-01T00:00:00-05:00", "672h"},
+		{
+			"century without a leap day", "America/New_York", Month, "2100-02-15T12:00:00Z", "2100-02-01T00:00:00-05:00", "672h",
+		},
 	} {
 		start, end := tc.step.Period(mustParse(t, tc.at), mustLoadZone(t, tc.zone))
 		if length, _ := time.ParseDuration(tc.length); start.Format(time.RFC3339) != tc.start || end.Sub(start) != length {
-			t.Errorf("%s: %s of %s in %s: got %v for %v, want %s for %v", tc.name, tc.step, tc.at, tc.zone, start, end.Sub(start), tc.start, length)
+			t.Errorf("%s: %s of %s in %s: got %v for %v, want %s for %v",
+				tc.name, tc.step, tc.at, tc.zone, start, end.Sub(start), tc.start, length)
 		}
 	}
 }
@@ -98,7 +101,8 @@ func TestPeriodsPartitionTime(t *testing.T) {
 	for _, name := range allZones(t) {
 		loc := mustLoadZone(t, name)
 		// Go computes the changes of later years from a rule, and then also reports a change at the end of each year.
-		for at := time.Date(firstYear, 1, 1, 0, 0, 0, 0, loc); !at.IsZero() && at.Year() < 2042; _, at = at.Add(25 * time.Hour).ZoneBounds() {
+		for at := time.Date(firstYear, 1, 1, 0, 0, 0, 0, loc); !at.IsZero() &&
+			at.Year() < 2042; _, at = at.Add(25 * time.Hour).ZoneBounds() {
 			for step := Minute; step <= Year; step++ {
 				checkPartition(t, step, at, loc)
 			}
@@ -130,7 +134,9 @@ func checkPartition(t *testing.T, step Step, at time.Time, loc *time.Location) {
 }
 
 func TestStartOfDate(t *testing.T) {
-	for zone, want := range map[string]string{"Pacific/Apia": "2011-12-31T00:00:00+14:00", "Asia/Kolkata": "2011-12-30T00:00:00+05:30"} {
+	for zone, want := range map[string]string{
+		"Pacific/Apia": "2011-12-31T00:00:00+14:00", "Asia/Kolkata": "2011-12-30T00:00:00+05:30",
+	} {
 		if got := StartOfDate(2011, time.December, 30, mustLoadZone(t, zone)).Format(time.RFC3339); got != want {
 			t.Errorf("%s: got %s, want %s", zone, got, want)
 		}
@@ -138,7 +144,9 @@ func TestStartOfDate(t *testing.T) {
 }
 
 func TestParseStep(t *testing.T) {
-	steps := map[string]Step{"minute": Minute, "hour": Hour, "day": Day, "week": Week, "month": Month, "": 0, "Day": 0, "total": Total}
+	steps := map[string]Step{
+		"minute": Minute, "hour": Hour, "day": Day, "week": Week, "month": Month, "": 0, "Day": 0, "total": Total,
+	}
 	for name, want := range steps {
 		if got, ok := ParseStep(name); got != want || ok != (want != 0) || ok && got.String() != name {
 			t.Errorf("%q: got %d, %t; want %d", name, got, ok, want)

@@ -24,9 +24,10 @@ const (
 
 // Rollup identifies the history of one series in one period. It is a counter or an item set, like its series.
 //
-// Its name consists of the prefix, the metric, "{", the kind and step as one letter each, the start of the parent, the
-// subject, a space, the start, and the labels. Times are in UTC. Within a parent, rollups are therefore sorted by subject
-// and then by time. A report reads only the parents in its range, and can skip to one subject in each.
+// Its name consists of the prefix, the metric, "{", the kind and step as one letter each, the start
+// of the parent, the subject, a space, the start, and the labels. Times are in UTC. Within a
+// parent, rollups are therefore sorted by subject and then by time. A report reads only the parents
+// in its range, and can skip to one subject in each.
 type Rollup struct {
 	Metric string
 	Kind   store.NameType
@@ -64,9 +65,12 @@ const (
 	kindLetters, stepLetters = "-cs", "-ihd-m"
 )
 
-// A space ends the subject in a name. It is the smallest character that a name can have, so names sort like their subjects.
-// The escapes preserve that order.
-var subjectEscaper, subjectUnescaper = strings.NewReplacer(" ", "!0", "!", "!1"), strings.NewReplacer("!0", " ", "!1", "!")
+// A space ends the subject in a name. It is the smallest character that a name can have, so names
+// sort like their subjects. The escapes preserve that order.
+var (
+	subjectEscaper   = strings.NewReplacer(" ", "!0", "!", "!1")
+	subjectUnescaper = strings.NewReplacer("!0", " ", "!1", "!")
+)
 
 func appendSubject(dst []byte, subject string) []byte {
 	return append(append(dst, subjectEscaper.Replace(subject)...), ' ')
@@ -114,7 +118,8 @@ func (b *Rollup) appendName(dst []byte, parent, start string) []byte {
 
 func formatStart(start time.Time) string { return start.UTC().Format(rollupTimeLayout) }
 
-// parseStart is the reverse of formatStart. It avoids time.Parse, which would take a fifth of the time of a large report.
+// parseStart is the reverse of formatStart. It avoids time.Parse, which would take a fifth of the
+// time of a large report.
 func parseStart(text string) (_ time.Time, ok bool) {
 	n, err := strconv.ParseUint(text, 10, 63)
 	date, clock := int(n/1e6), int(n%1e6)
@@ -144,9 +149,9 @@ func ParseRollup(name string) (b Rollup, ok bool) {
 	return Rollup{metric, store.NameType(kind), Step(step), parent, start, subject, tail[timeBytes:]}, true
 }
 
-// A missing rollup means either that there were no events, or that it has expired. To tell them apart, every write of
-// rollups also adds an item to the set monthsName, with their month and expiry. That set never expires. Retention counts
-// from the end of a month, so a month usually has at most three items.
+// A missing rollup means either that there were no events, or that it has expired. To tell them apart,
+// every write of rollups also adds an item to the set monthsName, with their month and expiry. That set
+// never expires. Retention counts from the end of a month, so a month usually has at most three items.
 const (
 	monthsName  = naming.HiddenPrefix + "months"
 	monthFormat = "%d %d %d" // the start, the expiry of hours, and the expiry of days; in Unix seconds
@@ -170,18 +175,21 @@ func (m *StoredMonth) Expired(step Step, now time.Time) bool {
 // ReadMonths returns the months in which a tenant has ever had history, in order.
 func ReadMonths(ctx context.Context, r store.Reader, c *Calendar) ([]StoredMonth, error) {
 	months := make(map[int64]StoredMonth)
-	err := Scan(ctx, r, store.ListRequest{Target: store.ListItems, Tenant: c.Tenant, Name: monthsName}, func(e *store.ListEntry) error {
-		var start int64
-		var m StoredMonth
-		if _, err := fmt.Sscanf(e.Name, monthFormat, &start, &m.hoursExpire, &m.daysExpire); err != nil {
-			return &quipu.Error{Code: quipu.CodeWrongKind, Message: fmt.Sprintf("the tenant's list of months has the invalid item %q", e.Name)}
-		}
-		if other, ok := months[start]; ok {
-			m.hoursExpire, m.daysExpire = min(m.hoursExpire, other.hoursExpire), min(m.daysExpire, other.daysExpire)
-		}
-		m.Start, m.End = Month.Period(time.Unix(start, 0), c.Location)
-		months[start] = m
-		return nil
-	})
+	err := Scan(ctx, r, store.ListRequest{Target: store.ListItems, Tenant: c.Tenant, Name: monthsName},
+		func(e *store.ListEntry) error {
+			var start int64
+			var m StoredMonth
+			if _, err := fmt.Sscanf(e.Name, monthFormat, &start, &m.hoursExpire, &m.daysExpire); err != nil {
+				return &quipu.Error{
+					Code: quipu.CodeWrongKind, Message: fmt.Sprintf("the tenant's list of months has the invalid item %q", e.Name),
+				}
+			}
+			if other, ok := months[start]; ok {
+				m.hoursExpire, m.daysExpire = min(m.hoursExpire, other.hoursExpire), min(m.daysExpire, other.daysExpire)
+			}
+			m.Start, m.End = Month.Period(time.Unix(start, 0), c.Location)
+			months[start] = m
+			return nil
+		})
 	return slices.SortedFunc(maps.Values(months), func(a, b StoredMonth) int { return a.Start.Compare(b.Start) }), err
 }

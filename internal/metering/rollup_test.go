@@ -14,7 +14,9 @@ import (
 // TestRollupNames checks the stored format, and that the names in a parent are sorted by subject and then by time.
 func TestRollupNames(t *testing.T) {
 	parent := mustParse(t, "2026-03-01T00:00:00+05:30").UTC()
-	b := Rollup{Metric: "calls", Kind: store.TypeSet, Step: Day, Parent: parent, Start: parent.AddDate(0, 0, 1), Labels: `{a="{ "}`}
+	b := Rollup{
+		Metric: "calls", Kind: store.TypeSet, Step: Day, Parent: parent, Start: parent.AddDate(0, 0, 1), Labels: `{a="{ "}`,
+	}
 	previous := b.Name()
 	if want := "\x01b/calls{sd20260228183000 20260301183000{a=\"{ \"}"; previous != want {
 		t.Errorf("got %q, want %q", previous, want)

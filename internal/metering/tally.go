@@ -135,7 +135,9 @@ func (t *Tally) AddItemHistory(series, subject string, at time.Time, item string
 }
 
 // eachRollup calls update for each rollup that an event changes. name is valid only during the call.
-func (t *Tally) eachRollup(series, subject string, kind store.NameType, at time.Time, update func(name []byte, expiry *store.Options)) {
+func (t *Tally) eachRollup(
+	series, subject string, kind store.NameType, at time.Time, update func(name []byte, expiry *store.Options),
+) {
 	t.moveTo(at)
 	metric, _, _ := strings.Cut(series, "{")
 	b := Rollup{Metric: metric, Kind: kind, Labels: series[len(metric):]}

@@ -58,7 +58,8 @@ func (n *Node) openGuard() error {
 			n.logger.Warn("authentication is off; every client that can connect is an administrator", "address", l.addr.String())
 		default:
 			return configError{fmt.Errorf("%s: other machines can connect to %s, and every client would be an administrator: "+
-				"create a token with quipu token create and set --auth-file, or set --insecure on a trusted network", l.flag, l.addr)}
+				"create a token with quipu token create and set --auth-file, or set --insecure on a trusted network",
+				l.flag, l.addr)}
 		}
 	}
 	return nil
@@ -73,6 +74,8 @@ func (c *Config) allowedHosts() []string {
 // collectAccess reports rejected requests.
 func (n *Node) collectAccess(emit emitFunc) {
 	s := n.guard.Stats()
-	emit("quipu_auth_failures_total", "Requests and logins with a missing, unknown or expired token.", counter, float64(s.Failures))
-	emit("quipu_auth_denials_total", "Requests forbidden because of their permission, tenant, origin or host.", counter, float64(s.Denials))
+	emit("quipu_auth_failures_total", "Requests and logins with a missing, unknown or expired token.", counter,
+		float64(s.Failures))
+	emit("quipu_auth_denials_total", "Requests forbidden because of their permission, tenant, origin or host.", counter,
+		float64(s.Denials))
 }

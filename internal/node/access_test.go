@@ -38,14 +38,17 @@ func TestExposedAddresses(t *testing.T) {
 		{"127.0.0.1:0", "127.0.0.1:0", Access{AuthFile: filepath.Join(dir, "missing")}, "no such file"},
 	} {
 		data := filepath.Join(t.TempDir(), "data")
-		n, err := New(t.Context(), Config{NodeName: "n", DataDir: data, HTTPAddr: row.http, RESPAddr: row.resp, Access: row.access})
+		n, err := New(t.Context(), Config{
+			NodeName: "n", DataDir: data, HTTPAddr: row.http, RESPAddr: row.resp, Access: row.access,
+		})
 		if err == nil {
 			n.Stop(context.Background())
 		}
 		_, statErr := os.Stat(data)
 		if row.wantErr == "" && err != nil {
 			t.Errorf("%+v: %v", row, err)
-		} else if row.wantErr != "" && (!errors.Is(err, ErrConfig) || !strings.Contains(err.Error(), row.wantErr) || statErr == nil) {
+		} else if row.wantErr != "" &&
+			(!errors.Is(err, ErrConfig) || !strings.Contains(err.Error(), row.wantErr) || statErr == nil) {
 			t.Errorf("%+v: got %v, want a configuration error and no data directory", row, err)
 		}
 	}
@@ -55,7 +58,8 @@ func TestExposedAddresses(t *testing.T) {
 func TestTokensRequirePeerCredentials(t *testing.T) {
 	cfg := Config{NodeName: "n", DataDir: t.TempDir(), Access: Access{AuthFile: "tokens.json"}}
 	cfg.Cluster.Peers.Listen = "127.0.0.1:0"
-	if _, err := New(t.Context(), cfg); !errors.Is(err, ErrConfig) || !strings.Contains(err.Error(), "--peer-secret-file") {
+	_, err := New(t.Context(), cfg)
+	if !errors.Is(err, ErrConfig) || !strings.Contains(err.Error(), "--peer-secret-file") {
 		t.Errorf("got %v, want a configuration error that asks for a peer secret", err)
 	}
 }
@@ -122,7 +126,8 @@ func TestTokenFileReload(t *testing.T) {
 		reply, _ := replies.ReadString('\n')
 		return reply
 	}
-	if got := send("PING") + send("AUTH "+shop) + send("INCR k"); got != "-NOAUTH Authentication required.\r\n+OK\r\n:1\r\n" {
+	got := send("PING") + send("AUTH "+shop) + send("INCR k")
+	if got != "-NOAUTH Authentication required.\r\n+OK\r\n:1\r\n" {
 		t.Fatalf("got %q, want NOAUTH, OK and 1", got)
 	}
 	if _, body := requestAs(n, shop, "GET /v1/tenants"); !strings.Contains(body, `"tenants":["shop"]`) {

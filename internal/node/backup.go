@@ -17,9 +17,9 @@ const lastBackupCounter = "last_backup"
 
 // backupIDSet holds the IDs of all backups that were started, in the tenant quipu.NodeTenant.
 //
-// If all disks or the database are restored from a snapshot, the cluster keeps its ID and cannot tell that writes are missing.
-// But it then lacks the ID of every backup since the snapshot, so the holder of such a backup can tell. Comparing log
-// indexes would not work, because the log soon regains its length.
+// If all disks or the database are restored from a snapshot, the cluster keeps its ID and cannot tell
+// that writes are missing. But it then lacks the ID of every backup since the snapshot, so the holder of
+// such a backup can tell. Comparing log indexes would not work, because the log soon regains its length.
 const backupIDSet = "backups"
 
 // lastBackupReadTimeout keeps an unavailable shard from delaying the node's other metrics.
@@ -42,7 +42,8 @@ func (b backupRecord) write(ctx context.Context, op store.Op) error {
 	return results[0].Err()
 }
 
-// recordID returns the ID for a new backup, or "" if it could not be recorded. A cluster that rejects writes still needs backups.
+// recordID returns the ID for a new backup, or "" if it could not be recorded. A cluster that
+// rejects writes still needs backups.
 func (b backupRecord) recordID(ctx context.Context, cluster string) string {
 	id := cluster + "-" + rand.Text()
 	if b.write(ctx, store.Op{Kind: store.OpAddItem, Tenant: quipu.NodeTenant, Name: backupIDSet, Member: id}) != nil {

@@ -53,7 +53,8 @@ func (c *Cluster) validate() error {
 		return fmt.Errorf("peer: %w", err)
 	}
 	if ip := net.ParseIP(host); c.AdvertisePeer == "" && (host == "" || ip != nil && ip.IsUnspecified()) {
-		return fmt.Errorf("peer: other nodes cannot connect to %s: set --advertise-peer to a reachable address", c.Peers.Listen)
+		return fmt.Errorf("peer: other nodes cannot connect to %s: set --advertise-peer to a reachable address",
+			c.Peers.Listen)
 	}
 	if host, _, _ := net.SplitHostPort(c.AdvertisePeer); c.AdvertisePeer != "" && host == "" {
 		return fmt.Errorf("advertise-peer: %q is not of the form HOST:PORT", c.AdvertisePeer)
@@ -118,8 +119,9 @@ func (n *Node) openRaftStore(ctx context.Context) error {
 	http, resp := n.advertisedAddrs()
 	memory := n.cfg.Memory()
 	cfg := raftstore.Config{
-		Dir: n.cfg.DataDir, NodeName: n.cfg.NodeName, SegmentBytes: n.cfg.SegmentBytes, CacheBytes: cmp.Or(n.cfg.CacheBytes, memory.NameCache),
-		BlockCacheBytes: memory.BlockCache, IDFilterBytes: memory.IDFilters, LogCacheBytes: memory.LogCache,
+		Dir: n.cfg.DataDir, NodeName: n.cfg.NodeName, SegmentBytes: n.cfg.SegmentBytes,
+		CacheBytes: cmp.Or(n.cfg.CacheBytes, memory.NameCache), BlockCacheBytes: memory.BlockCache,
+		IDFilterBytes: memory.IDFilters, LogCacheBytes: memory.LogCache,
 		ApplyQueueBytes:   memory.ApplyQueue,
 		MinFreeSpaceBytes: n.cfg.MinFreeSpaceBytes, Deadline: n.cfg.Deadline, ScrubInterval: n.cfg.ScrubInterval,
 		RequestIDRetention: n.cfg.RequestIDRetention, MaxClockSkew: n.cfg.MaxClockSkew, MaxDowntime: n.cfg.MaxDowntime,

@@ -107,7 +107,8 @@ func (c *Config) validate() error {
 	c.Deadline = cmp.Or(c.Deadline, limit.Deadline)
 	c.MemoryBytes = cmp.Or(c.MemoryBytes, limit.DefaultMemoryBytes)
 	if c.MemoryBytes < limit.MinMemoryBytes {
-		errs = append(errs, fmt.Errorf("memory-limit: %d MiB is below the minimum of %d MiB", c.MemoryBytes>>20, limit.MinMemoryBytes>>20))
+		errs = append(errs,
+			fmt.Errorf("memory-limit: %d MiB is below the minimum of %d MiB", c.MemoryBytes>>20, limit.MinMemoryBytes>>20))
 	}
 	c.MinFreeSpaceBytes = cmp.Or(c.MinFreeSpaceBytes, defaultMinFreeSpaceBytes)
 	c.FailureTimeout = cmp.Or(c.FailureTimeout, tablestore.DefaultFailureTimeout)
@@ -153,7 +154,8 @@ func (c *Config) validateCluster() error {
 	if c.Cluster.Peers.Listen != "" {
 		errs = append(errs, c.Cluster.Peers.Validate(), c.Cluster.validate())
 		if c.Access.AuthFile != "" && c.Cluster.Peers.Credentials == nil {
-			errs = append(errs, errors.New("auth-file: any local user could join the cluster and bypass the tokens: set --peer-secret-file"))
+			errs = append(errs,
+				errors.New("auth-file: any local user could join the cluster and bypass the tokens: set --peer-secret-file"))
 		}
 	} else if len(c.Cluster.Join) > 0 || c.Cluster.Bootstrap {
 		errs = append(errs, errors.New("join, bootstrap: a peer address is required: set --peer"))
@@ -162,9 +164,11 @@ func (c *Config) validateCluster() error {
 		errs = append(errs, errors.New("advertise-peer: requires a fixed port: set --peer"))
 	}
 	if c.Database != nil && (len(c.Cluster.Join) > 0 || c.Cluster.Bootstrap) {
-		errs = append(errs, errors.New("join, bootstrap: not needed, because table store nodes find each other in the database"))
+		errs = append(errs,
+			errors.New("join, bootstrap: not needed, because table store nodes find each other in the database"))
 	} else if c.Cluster.Bootstrap && len(c.Cluster.Join) == 0 {
-		errs = append(errs, errors.New("bootstrap: the other nodes' addresses are required to check for an existing cluster: set --join"))
+		errs = append(errs,
+			errors.New("bootstrap: the other nodes' addresses are required to check for an existing cluster: set --join"))
 	}
 	return errors.Join(errs...)
 }

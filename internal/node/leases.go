@@ -91,7 +91,8 @@ func (m *leaseManager) hold(ctx context.Context) {
 		incarnation, epoch := m.incarnation()
 		if epoch != 0 && errors.Is(m.holdIncarnation(ctx, incarnation, epoch), lease.ErrSuperseded) {
 			m.superseded.Store(true)
-			m.logger.Error("a newer incarnation of this node holds the lease; reporting not ready", "node", m.node, "incarnation", incarnation)
+			m.logger.Error("a newer incarnation of this node holds the lease; reporting not ready",
+				"node", m.node, "incarnation", incarnation)
 			return
 		}
 	}
@@ -163,7 +164,8 @@ func (m *leaseManager) collect(emit emitFunc) {
 	}
 	emit("quipu_leases_acquired_total", "Leases acquired by this node. Each after the first replaces a lost lease.",
 		counter, float64(m.acquisitions.Load()))
-	emit("quipu_lease_superseded", "1 if a newer incarnation of this node holds the lease.", gauge, boolToFloat(m.superseded.Load()))
+	emit("quipu_lease_superseded", "1 if a newer incarnation of this node holds the lease.", gauge,
+		boolToFloat(m.superseded.Load()))
 	emit("quipu_lease_service_unavailable_seconds", "Duration of the current lease service outage, or 0.",
 		gauge, m.service.UnavailableFor().Seconds())
 	m.mu.Lock()

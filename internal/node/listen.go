@@ -31,7 +31,9 @@ func (n *Node) waitUntilResolvable(ctx context.Context, addr string) error {
 	if err != nil {
 		return err
 	}
-	_, err = waitForOwnName(ctx, n.logger, addr, func() ([]string, error) { return net.DefaultResolver.LookupHost(ctx, host) })
+	_, err = waitForOwnName(ctx, n.logger, addr, func() ([]string, error) {
+		return net.DefaultResolver.LookupHost(ctx, host)
+	})
 	return err
 }
 

@@ -32,22 +32,26 @@ func newMetrics(version string) *metrics {
 	}
 	latencyBuckets, sizeBuckets := prometheus.ExponentialBuckets(25e-6, 2, 16), prometheus.ExponentialBuckets(1, 4, 10)
 	m := &metrics{
-		registry:      prometheus.NewRegistry(),
-		writeLatency:  histogram("quipu_log_write_duration_seconds", "Latency of durable log writes.", latencyBuckets),
-		commitLatency: histogram("quipu_commit_duration_seconds", "Time from forming a batch to its results.", latencyBuckets),
-		batchOps:      histogram("quipu_batch_operations", "Operations in a batch.", sizeBuckets),
-		batchRecords:  histogram("quipu_batch_records", "Records in a batch, after coalescing.", sizeBuckets),
+		registry:     prometheus.NewRegistry(),
+		writeLatency: histogram("quipu_log_write_duration_seconds", "Latency of durable log writes.", latencyBuckets),
+		commitLatency: histogram("quipu_commit_duration_seconds",
+			"Time from forming a batch to its results.", latencyBuckets),
+		batchOps:     histogram("quipu_batch_operations", "Operations in a batch.", sizeBuckets),
+		batchRecords: histogram("quipu_batch_records", "Records in a batch, after coalescing.", sizeBuckets),
 	}
 	requestBuckets := []float64{.0001, .00025, .0005, .001, .0025, .005, .01, .025, .05, .1, .25, .5, 1, 2.5, 5, 10}
 	m.httpLatency = prometheus.NewHistogramVec(prometheus.HistogramOpts{
-		Name: "quipu_http_request_duration_seconds", Help: "Time from an HTTP request's headers to its response.", Buckets: requestBuckets,
+		Name: "quipu_http_request_duration_seconds",
+		Help: "Time from an HTTP request's headers to its response.", Buckets: requestBuckets,
 	}, []string{"route"})
 	respLatency := prometheus.NewHistogramVec(prometheus.HistogramOpts{
-		Name: "quipu_resp_burst_duration_seconds", Help: "Time to execute the Redis commands that arrived together.", Buckets: requestBuckets,
+		Name: "quipu_resp_burst_duration_seconds",
+		Help: "Time to execute the Redis commands that arrived together.", Buckets: requestBuckets,
 	}, []string{"kind"})
 	m.respReadLatency, m.respWriteLatency = respLatency.WithLabelValues("read"), respLatency.WithLabelValues("write")
 	build := prometheus.NewGauge(prometheus.GaugeOpts{
-		Name: "quipu_build_info", Help: "Always 1, labeled with the build version.", ConstLabels: prometheus.Labels{"version": version},
+		Name: "quipu_build_info", Help: "Always 1, labeled with the build version.",
+		ConstLabels: prometheus.Labels{"version": version},
 	})
 	build.Set(1)
 	m.registry.MustRegister(m.commitLatency, m.batchOps, m.batchRecords, m.httpLatency, respLatency, build,
@@ -109,11 +113,12 @@ const (
 	gauge   = prometheus.GaugeValue
 )
 
-// collectIdentity lets Prometheus notice that the nodes may serve other data than before. A node cannot notice that itself,
-// because it keeps nothing outside its data.
+// collectIdentity lets Prometheus notice that the nodes may serve other data than before. A node
+// cannot notice that itself, because it keeps nothing outside its data.
 func (n *Node) collectIdentity(emit emitFunc) {
 	emit("quipu_cluster_info", "Always 1, labeled with the cluster ID.", gauge, 1, "id", n.store.info().Cluster)
-	emit("quipu_uptime_seconds", "Time since the node started, by the monotonic clock.", gauge, time.Since(n.startTime).Seconds())
+	emit("quipu_uptime_seconds", "Time since the node started, by the monotonic clock.", gauge,
+		time.Since(n.startTime).Seconds())
 	emit("quipu_read_only", "1 if the node was started with --read-only.", gauge, boolToFloat(n.cfg.ReadOnly))
 }
 
@@ -124,9 +129,11 @@ func (n *Node) collectPool(emit emitFunc) {
 	emit("quipu_operations_total", "Operations completed by the store.", counter, float64(s.Ops))
 	emit("quipu_records_total", "Records that the operations were coalesced into.", counter, float64(s.Records))
 	emit("quipu_replays_total", "Operations deduplicated by their request ID.", counter, float64(s.Replayed))
-	emit("quipu_operations_rejected_total", "Operations rejected before they reached the log.", counter, float64(s.Rejected))
+	emit("quipu_operations_rejected_total", "Operations rejected before they reached the log.", counter,
+		float64(s.Rejected))
 	emit("quipu_operations_busy_total", "Operations rejected because the queue was full.", counter, float64(s.Busy))
-	emit("quipu_operations_unknown_total", "Operations whose outcome was unknown to the caller.", counter, float64(s.Unknown))
+	emit("quipu_operations_unknown_total", "Operations whose outcome was unknown to the caller.", counter,
+		float64(s.Unknown))
 	emit("quipu_cold_submissions_total", "Submissions that waited for a disk read.", counter, float64(s.Loads))
 	emit("quipu_queue_operations", "Operations waiting to be committed.", gauge, float64(s.QueuedOps))
 	emit("quipu_queue_bytes", "Bytes waiting to be committed.", gauge, float64(s.QueuedBytes))
@@ -165,7 +172,8 @@ func (n *Node) collectDisk(emit emitFunc) {
 	}
 	emit("quipu_disk_free_bytes", "Space available on the data directory's file system.", gauge, float64(usage.AvailBytes))
 	emit("quipu_disk_size_bytes", "Size of the data directory's file system.", gauge, float64(usage.TotalBytes))
-	emit("quipu_disk_min_free_bytes", "Free space below which writes are rejected.", gauge, float64(n.cfg.MinFreeSpaceBytes))
+	emit("quipu_disk_min_free_bytes", "Free space below which writes are rejected.", gauge,
+		float64(n.cfg.MinFreeSpaceBytes))
 }
 
 func boolToFloat(b bool) float64 {

@@ -99,7 +99,9 @@ func New(ctx context.Context, cfg Config) (*Node, error) {
 	if err := cfg.validate(); err != nil {
 		return nil, configError{err}
 	}
-	n := &Node{cfg: cfg, logger: cfg.Logger, startTime: time.Now(), background: background.Goroutines(), failed: make(chan error, 1)}
+	n := &Node{
+		cfg: cfg, logger: cfg.Logger, startTime: time.Now(), background: background.Goroutines(), failed: make(chan error, 1),
+	}
 	n.watchFiles()
 	if err := n.open(ctx); err != nil {
 		_ = n.closeComponents(context.Background()) // the first error is the cause
@@ -146,7 +148,9 @@ func (n *Node) open(ctx context.Context) (err error) {
 		return configError{err}
 	}
 	parts := n.cfg.Memory()
-	n.memory = budget.New(budget.Config{ConnectionBytes: parts.Connections, LargeBytes: parts.LargeRequests, Wait: n.cfg.Deadline})
+	n.memory = budget.New(budget.Config{
+		ConnectionBytes: parts.Connections, LargeBytes: parts.LargeRequests, Wait: n.cfg.Deadline,
+	})
 	n.startup = serveStartup(n.httpListener, n.memory, n.tls)
 	err = n.openStore(ctx)
 	n.startup.stop(n.httpListener)
@@ -155,7 +159,8 @@ func (n *Node) open(ctx context.Context) (err error) {
 	}
 
 	n.meter = nodecounter.New(nodecounter.Config{
-		Node: n.cfg.NodeName, Sources: n.counterSources(), TotalRequests: n.totalRequests, Background: n.background, Logger: n.logger,
+		Node: n.cfg.NodeName, Sources: n.counterSources(), TotalRequests: n.totalRequests,
+		Background: n.background, Logger: n.logger,
 	})
 	n.pool, err = n.store.newPool(pool.Config{
 		Background: n.background, Deadline: n.cfg.Deadline, QueueBytes: int(parts.CommitQueue),
@@ -173,7 +178,8 @@ func (n *Node) open(ctx context.Context) (err error) {
 	}
 
 	for _, c := range []collector{
-		n.collectPool, n.collectServers, n.collectOTLP, n.collectMemory, n.collectReloads, n.collectAccess, n.leases.collect, n.store.collect,
+		n.collectPool, n.collectServers, n.collectOTLP, n.collectMemory, n.collectReloads,
+		n.collectAccess, n.leases.collect, n.store.collect,
 		n.backupRecord().collect, n.collectIdentity,
 	} {
 		n.metrics.registry.MustRegister(c)

@@ -134,7 +134,8 @@ func (c *peerCheck) identify(n tablestore.Node) error {
 // diagnosePeer returns the remedy for a failure to connect to addr. conflict is true if the cause must be the
 // nodes' settings, rather than the network or a slow machine.
 func diagnosePeer(addr string, err error) (remedy string, conflict bool) {
-	const setPeer = "nodes on different machines each need --peer with an address that the others can reach, and --peer-secret-file"
+	const setPeer = "nodes on different machines each need --peer with an address that the others can reach, " +
+		"and --peer-secret-file"
 	host, _, _ := net.SplitHostPort(addr)
 	switch {
 	case errors.Is(err, peer.ErrMismatch):

@@ -24,7 +24,9 @@ func TestPeerCheckTimeout(t *testing.T) {
 			}
 			return nil, peer.ErrMismatch
 		}
-		err = check.step([]tablestore.Node{{Name: "b", Epoch: 1, State: tablestore.NodeAlive, LastSeen: time.Unix(int64(i), 0)}})
+		err = check.step([]tablestore.Node{
+			{Name: "b", Epoch: 1, State: tablestore.NodeAlive, LastSeen: time.Unix(int64(i), 0)},
+		})
 	}
 	if !errors.Is(err, peer.ErrMismatch) {
 		t.Errorf("got %v, want %v", err, peer.ErrMismatch)
@@ -43,16 +45,18 @@ func TestPeerCheck(t *testing.T) {
 		exited, hasThird bool // the node writes no heartbeats; a third node is reachable
 		wantErr, wantLog string
 	}{
-		"reachable":               {addr: remote, epoch: older, responder: "b"},
-		"other secret":            {addr: remote, epoch: older, err: peer.ErrMismatch, wantErr: "--peer-secret-file"},
-		"newer node's secret":     {addr: remote, epoch: newer, err: peer.ErrMismatch, wantLog: "--peer-secret-file"},
-		"only one secret differs": {addr: remote, epoch: older, err: peer.ErrMismatch, hasThird: true, wantLog: "--peer-secret-file"},
-		"no secret":               {addr: remote, epoch: older, err: peer.ErrNoCredentials, wantErr: "--peer-secret-file"},
-		"other machine":           {addr: loopback, epoch: older, err: syscall.ECONNREFUSED, wantErr: "--peer "},
-		"same loopback port":      {addr: loopback, epoch: older, responder: "a", wantErr: "--peer "},
-		"just exited":             {addr: loopback, epoch: older, err: syscall.ECONNREFUSED, exited: true},
-		"slow machine":            {addr: loopback, epoch: older, err: context.DeadlineExceeded, wantLog: "--peer "},
-		"firewall":                {addr: remote, epoch: older, err: syscall.ECONNREFUSED, wantLog: "--advertise-peer"},
+		"reachable":           {addr: remote, epoch: older, responder: "b"},
+		"other secret":        {addr: remote, epoch: older, err: peer.ErrMismatch, wantErr: "--peer-secret-file"},
+		"newer node's secret": {addr: remote, epoch: newer, err: peer.ErrMismatch, wantLog: "--peer-secret-file"},
+		"only one secret differs": {
+			addr: remote, epoch: older, err: peer.ErrMismatch, hasThird: true, wantLog: "--peer-secret-file",
+		},
+		"no secret":          {addr: remote, epoch: older, err: peer.ErrNoCredentials, wantErr: "--peer-secret-file"},
+		"other machine":      {addr: loopback, epoch: older, err: syscall.ECONNREFUSED, wantErr: "--peer "},
+		"same loopback port": {addr: loopback, epoch: older, responder: "a", wantErr: "--peer "},
+		"just exited":        {addr: loopback, epoch: older, err: syscall.ECONNREFUSED, exited: true},
+		"slow machine":       {addr: loopback, epoch: older, err: context.DeadlineExceeded, wantLog: "--peer "},
+		"firewall":           {addr: remote, epoch: older, err: syscall.ECONNREFUSED, wantLog: "--advertise-peer"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			var log strings.Builder
@@ -64,9 +68,13 @@ func TestPeerCheck(t *testing.T) {
 				return []byte(tc.responder), tc.err
 			}
 			now := time.Now()
-			nodes := []tablestore.Node{{Name: "b", Incarnation: "b1", Epoch: tc.epoch, Peer: tc.addr, State: tablestore.NodeAlive, LastSeen: now}}
+			nodes := []tablestore.Node{
+				{Name: "b", Incarnation: "b1", Epoch: tc.epoch, Peer: tc.addr, State: tablestore.NodeAlive, LastSeen: now},
+			}
 			if tc.hasThird {
-				nodes = append(nodes, tablestore.Node{Name: "c", Incarnation: "c1", Peer: healthy, State: tablestore.NodeAlive, LastSeen: now})
+				nodes = append(nodes, tablestore.Node{
+					Name: "c", Incarnation: "c1", Peer: healthy, State: tablestore.NodeAlive, LastSeen: now,
+				})
 			}
 			gotErr := ""
 			for range 3 * unreachableAfter {

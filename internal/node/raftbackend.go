@@ -69,7 +69,9 @@ func (r *raftBackend) TransferTo(ctx context.Context, name string) error {
 func (r *raftBackend) Clock() (wire.Clock, error) {
 	c := r.Store.Clock()
 	const precision = time.Millisecond
-	return wire.Clock{LogTime: c.LogTime.Round(precision).UTC(), WallTime: c.WallTime.Round(precision).UTC(), Warning: c.Warning}, nil
+	return wire.Clock{
+		LogTime: c.LogTime.Round(precision).UTC(), WallTime: c.WallTime.Round(precision).UTC(), Warning: c.Warning,
+	}, nil
 }
 
 func (r *raftBackend) ResetClock(ctx context.Context) error {

@@ -46,7 +46,9 @@ func (n *Node) counterSources() []nodecounter.Source {
 	return []nodecounter.Source{
 		// A round trip is an HTTP request or a RESP burst. The quotient of these two counters is the mean latency.
 		{Name: "round_trips", Read: func() uint64 { return n.http.Stats().Requests + n.metrics.bursts.Load() }},
-		{Name: "round_trip_microseconds", Read: func() uint64 { return n.http.Stats().Microseconds + n.metrics.burstNanos.Load()/1000 }},
+		{Name: "round_trip_microseconds", Read: func() uint64 {
+			return n.http.Stats().Microseconds + n.metrics.burstNanos.Load()/1000
+		}},
 		{Name: "errors/http_client", Read: func() uint64 { return n.http.Stats().ClientErrors }},
 		{Name: "errors/http_server", Read: func() uint64 { return n.http.Stats().ServerErrors }},
 		{Name: "errors/resp", Read: func() uint64 { return n.resp.Stats().Errors }},
@@ -86,16 +88,19 @@ func (n *Node) collectServers(emit emitFunc) {
 	emit("quipu_http_server_errors_total", "HTTP responses with status 5xx.", counter, float64(h.ServerErrors))
 	emit("quipu_http_received_bytes_total", "Bytes of HTTP bodies received.", counter, float64(h.BytesIn))
 	emit("quipu_http_sent_bytes_total", "Bytes of HTTP bodies sent.", counter, float64(h.BytesOut))
-	emit("quipu_http_other_cluster_total", "HTTP requests and health checks for another cluster.", counter, float64(h.OtherCluster))
+	emit("quipu_http_other_cluster_total", "HTTP requests and health checks for another cluster.", counter,
+		float64(h.OtherCluster))
 	emit("quipu_http_shed_requests_total", "HTTP requests rejected because others timed out.", counter, float64(h.Shed))
-	emit("quipu_http_delayed_connections_total", "HTTP connections accepted late for lack of CPU.", counter, float64(h.DelayedAccepts))
+	emit("quipu_http_delayed_connections_total", "HTTP connections accepted late for lack of CPU.", counter,
+		float64(h.DelayedAccepts))
 	for reason, events := range n.http.RejectedEvents() {
 		emit("quipu_events_rejected_total", "Events that were rejected.", counter, float64(events), "reason", reason)
 	}
 	emit("quipu_resp_commands_total", "Redis protocol commands, except PING.", counter, float64(r.Commands))
 	emit("quipu_resp_errors_total", "Redis protocol error replies.", counter, float64(r.Errors))
 	emit("quipu_resp_connections", "Open Redis protocol connections.", gauge, float64(r.Connections))
-	emit("quipu_resp_rejected_connections_total", "Connections rejected at the connection limit.", counter, float64(r.Rejected))
+	emit("quipu_resp_rejected_connections_total", "Connections rejected at the connection limit.", counter,
+		float64(r.Rejected))
 	emit("quipu_resp_received_bytes_total", "Bytes received over the Redis protocol.", counter, float64(r.BytesIn))
 	emit("quipu_resp_sent_bytes_total", "Bytes sent over the Redis protocol.", counter, float64(r.BytesOut))
 }
@@ -105,9 +110,11 @@ func (n *Node) collectOTLP(emit emitFunc) {
 	s := n.http.OTLPStats()
 	for i, points := range s.Points {
 		if o := otlp.Outcome(i); o.IsRejection() {
-			emit("quipu_otlp_rejected_points_total", "OTLP data points that were rejected.", counter, float64(points), "reason", o.String())
+			emit("quipu_otlp_rejected_points_total", "OTLP data points that were rejected.", counter,
+				float64(points), "reason", o.String())
 		} else {
-			emit("quipu_otlp_points_total", "OTLP data points that were not rejected.", counter, float64(points), "outcome", o.String())
+			emit("quipu_otlp_points_total", "OTLP data points that were not rejected.", counter,
+				float64(points), "outcome", o.String())
 		}
 	}
 	for i, points := range s.Warnings {
@@ -120,11 +127,14 @@ func (n *Node) collectOTLP(emit emitFunc) {
 func (n *Node) collectMemory(emit emitFunc) {
 	s := n.memory.Stats()
 	emit("quipu_memory_limit_bytes", "The node's memory limit.", gauge, float64(n.cfg.MemoryBytes))
-	emit("quipu_memory_connections_bytes", "Memory reserved by connections and small requests.", gauge, float64(s.Connections.Used))
-	emit("quipu_memory_connections_limit_bytes", "Memory for connections and small requests.", gauge, float64(s.Connections.Capacity))
+	emit("quipu_memory_connections_bytes", "Memory reserved by connections and small requests.", gauge,
+		float64(s.Connections.Used))
+	emit("quipu_memory_connections_limit_bytes", "Memory for connections and small requests.", gauge,
+		float64(s.Connections.Capacity))
 	emit("quipu_memory_large_requests_bytes", "Memory reserved by large requests.", gauge, float64(s.Large.Used))
 	emit("quipu_memory_large_requests_limit_bytes", "Memory for large requests.", gauge, float64(s.Large.Capacity))
 	emit("quipu_memory_waiting_requests", "Requests that are waiting for memory.", gauge, float64(s.Waiting))
 	emit("quipu_memory_rejections_total", "Requests rejected for lack of memory.", counter, float64(s.Rejections))
-	emit("quipu_memory_evictions_total", "Connections closed to free memory or a connection slot.", counter, float64(s.Evictions))
+	emit("quipu_memory_evictions_total", "Connections closed to free memory or a connection slot.", counter,
+		float64(s.Evictions))
 }

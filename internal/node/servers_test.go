@@ -16,7 +16,9 @@ import (
 // TestProbesAreNotRequests checks that the node counters count client requests but not health checks or
 // monitoring, and that the status includes the requests that have not been flushed yet.
 func TestProbesAreNotRequests(t *testing.T) {
-	n, err := New(t.Context(), Config{NodeName: "n", DataDir: t.TempDir(), HTTPAddr: "127.0.0.1:0", RESPAddr: "127.0.0.1:0"})
+	n, err := New(t.Context(), Config{
+		NodeName: "n", DataDir: t.TempDir(), HTTPAddr: "127.0.0.1:0", RESPAddr: "127.0.0.1:0",
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -71,7 +73,8 @@ func TestProbesAreNotRequests(t *testing.T) {
 // TestStalledClientDoesNotFailStop checks that a node stops cleanly although a request body never arrives.
 func TestStalledClientDoesNotFailStop(t *testing.T) {
 	n, err := New(t.Context(), Config{
-		NodeName: "n", DataDir: t.TempDir(), HTTPAddr: "127.0.0.1:0", RESPAddr: "127.0.0.1:0", Deadline: 100 * time.Millisecond,
+		NodeName: "n", DataDir: t.TempDir(), HTTPAddr: "127.0.0.1:0", RESPAddr: "127.0.0.1:0",
+		Deadline: 100 * time.Millisecond,
 	})
 	if err != nil {
 		t.Fatal(err)
@@ -85,7 +88,8 @@ func TestStalledClientDoesNotFailStop(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer conn.Close()
-	io.WriteString(conn, "POST /v1/batch HTTP/1.1\r\nHost: localhost\r\nContent-Length: 100\r\nExpect: 100-continue\r\n\r\n")
+	io.WriteString(conn,
+		"POST /v1/batch HTTP/1.1\r\nHost: localhost\r\nContent-Length: 100\r\nExpect: 100-continue\r\n\r\n")
 	if line, err := bufio.NewReader(conn).ReadString('\n'); line != "HTTP/1.1 100 Continue\r\n" {
 		t.Fatalf("got %q, %v; want the node to ask for the body", line, err)
 	}

@@ -44,7 +44,8 @@ func serveStartup(l net.Listener, memory *budget.Budget, tlsConfig *tls.Config) 
 	s.server.SetKeepAlivesEnabled(false)
 	go func() {
 		defer close(s.done)
-		_ = httpapi.Serve(&s.server, borrowedListener{l}, memory, limit.OpenConnections(), tlsConfig) // always ends with an error
+		// Serve always ends with an error.
+		_ = httpapi.Serve(&s.server, borrowedListener{l}, memory, limit.OpenConnections(), tlsConfig)
 	}()
 	return s
 }

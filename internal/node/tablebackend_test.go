@@ -23,7 +23,9 @@ func TestTableStoreNodes(t *testing.T) {
 	start := func(name string, c Cluster) *Node {
 		n, err := New(t.Context(), Config{
 			NodeName: name, HTTPAddr: "127.0.0.1:0", RESPAddr: "127.0.0.1:0", Version: "v" + name, Cluster: c,
-			Database: &Database{Kind: "memory", Open: func(context.Context) (table.Table, error) { return db.Connect(nil), nil }},
+			Database: &Database{Kind: "memory", Open: func(context.Context) (table.Table, error) {
+				return db.Connect(nil), nil
+			}},
 		})
 		if err != nil {
 			t.Fatal(err)
@@ -36,7 +38,8 @@ func TestTableStoreNodes(t *testing.T) {
 		t.Helper()
 		poll.UntilNoError(t, "b to be "+state, func() error {
 			nodes = a.store.Nodes()
-			if len(nodes) != 2 || nodes[1].State != state || len(nodes[1].Shards) != shardsOfB || len(nodes[0].Shards) != shards-shardsOfB {
+			if len(nodes) != 2 || nodes[1].State != state || len(nodes[1].Shards) != shardsOfB ||
+				len(nodes[0].Shards) != shards-shardsOfB {
 				return fmt.Errorf("got %+v", nodes)
 			}
 			return nil
@@ -45,7 +48,8 @@ func TestTableStoreNodes(t *testing.T) {
 	}
 
 	nodes := waitForB("alive", shards/2)
-	if got := nodes[0]; got.HTTP != a.HTTPAddr() || got.RESP != a.RESPAddr() || got.Peer != a.peers.Addr() || got.Version != "va" {
+	got := nodes[0]
+	if got.HTTP != a.HTTPAddr() || got.RESP != a.RESPAddr() || got.Peer != a.peers.Addr() || got.Version != "va" {
 		t.Errorf("got %+v, want the addresses of node a and version va", got)
 	}
 	if got := nodes[1]; got.HTTP != "b.example:80" || got.RESP != b.RESPAddr() {

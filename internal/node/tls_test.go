@@ -83,7 +83,9 @@ func TestCertificateReload(t *testing.T) {
 	defer open.Close()
 
 	otherCert, _ := ca.Issue(t, func(c *x509.Certificate) { c.NotAfter = expiry.Add(time.Minute) })
-	for name, content := range map[string][]byte{"empty": nil, "half-written": otherCert[:len(otherCert)/2], "mismatched": otherCert} {
+	for name, content := range map[string][]byte{
+		"empty": nil, "half-written": otherCert[:len(otherCert)/2], "mismatched": otherCert,
+	} {
 		if err := os.WriteFile(files.Cert, content, 0o600); err != nil {
 			t.Fatal(err)
 		}
@@ -105,7 +107,9 @@ func TestCertificateReload(t *testing.T) {
 func TestInvalidCertificateConfig(t *testing.T) {
 	ca := testcert.NewAuthority(t)
 	files, other := ca.WriteFiles(t, t.TempDir()), ca.WriteFiles(t, t.TempDir())
-	for _, pair := range [][2]string{{files.Cert, ""}, {"", files.Key}, {files.Cert, other.Key}, {files.Cert, files.Key + ".missing"}} {
+	for _, pair := range [][2]string{
+		{files.Cert, ""}, {"", files.Key}, {files.Cert, other.Key}, {files.Cert, files.Key + ".missing"},
+	} {
 		if _, err := New(t.Context(), configWithTLS(t, pair[0], pair[1])); !errors.Is(err, ErrConfig) {
 			t.Errorf("files %q: got %v, want ErrConfig", pair, err)
 		}

@@ -43,7 +43,8 @@ func (l AtomicLimits) Check(ops []store.Op, groups []store.Group) error {
 	}
 	if size := encodedSize(ops, groups); size > l.Bytes {
 		return &quipu.Error{Code: quipu.CodeTooLarge, Message: fmt.Sprintf(
-			"too large to apply atomically: %d operations take %d bytes, and the limit on a table store is %d; send fewer at a time",
+			"too large to apply atomically: %d operations take %d bytes, "+
+				"and the limit on a table store is %d; send fewer at a time",
 			len(ops), size, l.Bytes)}
 	}
 	return nil

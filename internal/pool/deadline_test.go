@@ -52,7 +52,8 @@ func TestZeroCapacity(t *testing.T) {
 		start := time.Now()
 		st.completeNext()
 		if s := <-waiting; s.Results[0].Value != quipu.Int(1) || time.Since(start) > capacityPollInterval {
-			t.Fatalf("with capacity 1: got %+v after %v, want value 1 within %v", s.Results[0], time.Since(start), capacityPollInterval)
+			t.Fatalf("with capacity 1: got %+v after %v, want value 1 within %v",
+				s.Results[0], time.Since(start), capacityPollInterval)
 		}
 	})
 }
@@ -278,7 +279,9 @@ func TestManualRunner(t *testing.T) {
 	}
 	var codes []quipu.Code
 	send := func(name string) {
-		p.Submit(&Submission{Ops: []store.Op{add(name, 1)}, Done: func(s *Submission) { codes = append(codes, s.Results[0].Code) }})
+		p.Submit(&Submission{Ops: []store.Op{add(name, 1)}, Done: func(s *Submission) {
+			codes = append(codes, s.Results[0].Code)
+		}})
 	}
 	send("a") // dispatched immediately
 	send("a") // queued

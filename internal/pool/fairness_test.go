@@ -173,7 +173,8 @@ func TestDeferredCallsKeepDeadline(t *testing.T) {
 	})
 }
 
-// TestRequeueKeepsArrivalOrder checks that the deferred submissions of one batch do not overtake older ones of another batch.
+// TestRequeueKeepsArrivalOrder checks that the deferred submissions of one batch do not overtake
+// older ones of another batch.
 func TestRequeueKeepsArrivalOrder(t *testing.T) {
 	var q fairQueue
 	q.push(&Submission{arrival: 8})
@@ -333,6 +334,7 @@ func TestIdleTenantsUseNoMemory(t *testing.T) {
 		p.Submit(s)
 	})
 	if allocs > 0 || len(p.queue.flows) > 0 || len(p.queue.free) > 1 {
-		t.Errorf("got %v allocations per submission, %d flows and %d free flows", allocs, len(p.queue.flows), len(p.queue.free))
+		t.Errorf("got %v allocations per submission, %d flows and %d free flows",
+			allocs, len(p.queue.flows), len(p.queue.free))
 	}
 }

@@ -106,7 +106,8 @@ func (c *Config) setDefaults() error {
 		c.Deadline = limit.Deadline
 	}
 	if c.Meter != nil && c.EntryBytes <= meterBytes {
-		return fmt.Errorf("pool: EntryBytes is %d, must exceed the %d bytes reserved for node counters", c.EntryBytes, meterBytes)
+		return fmt.Errorf("pool: EntryBytes is %d, must exceed the %d bytes reserved for node counters",
+			c.EntryBytes, meterBytes)
 	}
 	if c.Now == nil {
 		c.Now = time.Now

@@ -333,7 +333,9 @@ func TestColdSubmission(t *testing.T) {
 	f.cold["y"] = true
 	f.mu.Unlock()
 	done := make(chan *Submission, 1)
-	p.Submit(&Submission{Ops: []store.Op{add("y", 1)}, Deadline: time.Now().Add(time.Millisecond), Done: func(s *Submission) { done <- s }})
+	p.Submit(&Submission{
+		Ops: []store.Op{add("y", 1)}, Deadline: time.Now().Add(time.Millisecond), Done: func(s *Submission) { done <- s },
+	})
 	if s := <-done; s.Results[0].Code != quipu.CodeDeadline {
 		t.Fatalf("slow load: got %v, want deadline", s.Results[0].Code)
 	}

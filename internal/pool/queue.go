@@ -77,8 +77,8 @@ func (q *fairQueue) push(s *Submission) {
 	heap.Push(&q.byFinish, f)
 }
 
-// requeue is like push, but inserts s before the submissions of its flow that arrived later. If s becomes the first, it takes over
-// the flow's finish tag. Requeuing in arrival order takes linear time in total.
+// requeue is like push, but inserts s before the submissions of its flow that arrived later. If s becomes
+// the first, it takes over the flow's finish tag. Requeuing in arrival order takes linear time in total.
 func (q *fairQueue) requeue(s *Submission) {
 	f := q.flows[s.flow]
 	if f == nil || f.last.arrival < s.arrival {

@@ -146,11 +146,13 @@ func TestRouterRejectsGroups(t *testing.T) {
 		code    quipu.Code
 		message string
 	}{
-		"two shards":            {[]store.Op{incr("t0"), incr("t1")}, nil, quipu.CodeUnsupported, `"t0" and "t1"`},
-		"two tenants, 1 shard":  {[]store.Op{incr("t0"), incr("t4")}, nil, quipu.CodeUnsupported, "one tenant"},
-		"watch on other tenant": {incrs("t0", 1), []store.Watch{{Tenant: "t4", Name: "a"}}, quipu.CodeUnsupported, "one tenant"},
-		"drop all":              {[]store.Op{{Kind: store.OpDropAll}}, nil, quipu.CodeUnsupported, "FLUSHALL"},
-		"too large":             {incrs("t0", 1000), nil, quipu.CodeTooLarge, "524288"},
+		"two shards":           {[]store.Op{incr("t0"), incr("t1")}, nil, quipu.CodeUnsupported, `"t0" and "t1"`},
+		"two tenants, 1 shard": {[]store.Op{incr("t0"), incr("t4")}, nil, quipu.CodeUnsupported, "one tenant"},
+		"watch on other tenant": {
+			incrs("t0", 1), []store.Watch{{Tenant: "t4", Name: "a"}}, quipu.CodeUnsupported, "one tenant",
+		},
+		"drop all":  {[]store.Op{{Kind: store.OpDropAll}}, nil, quipu.CodeUnsupported, "FLUSHALL"},
+		"too large": {incrs("t0", 1000), nil, quipu.CodeTooLarge, "524288"},
 		"too many watches": {
 			incrs("t0", 1), slices.Repeat([]store.Watch{{Tenant: "t0", Name: longName}}, 1000), quipu.CodeTooLarge, "524288",
 		},
@@ -158,9 +160,11 @@ func TestRouterRejectsGroups(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			shards := memshards.New(t, nil)
 			group := store.Group{First: 1, Count: len(test.ops), Watches: test.watches}
-			checkCodes(t, do(t, shards.Router, slices.Concat(incrs("t0", 1), test.ops, incrs("t0", 1)), group), ok, test.code, ok)
+			checkCodes(t, do(t, shards.Router, slices.Concat(incrs("t0", 1), test.ops, incrs("t0", 1)), group),
+				ok, test.code, ok)
 			checkValues(t, shards, 2, 0, 0, 0, 0)
-			if err := shards.AtomicLimits().Check(test.ops, []store.Group{group}); !strings.Contains(fmt.Sprint(err), test.message) {
+			err := shards.AtomicLimits().Check(test.ops, []store.Group{group})
+			if !strings.Contains(fmt.Sprint(err), test.message) {
 				t.Errorf("got error %v, want one that contains %q", err, test.message)
 			}
 		})
@@ -175,7 +179,8 @@ func TestRouterDropAll(t *testing.T) {
 			do(t, shards.Router, []store.Op{incr("t0"), incr("t1"), incr("t2"), incr("t3"), incr("t4")})
 			shards.Inject(shard, fault)
 			checkCodes(t, do(t, shards.Router, dropAll), unknown)
-			if r := do(t, shards.Router, dropAll)[0]; r.Code != ok || r.Old != quipu.Int(5) || r.Replayed != (fault == memstore.LoseResult) {
+			r := do(t, shards.Router, dropAll)[0]
+			if r.Code != ok || r.Old != quipu.Int(5) || r.Replayed != (fault == memstore.LoseResult) {
 				t.Errorf("retry after fault %d in shard %d: got %+v, want 5 deleted names", fault, shard, r)
 			}
 			checkValues(t, shards, 0, 0, 0, 0, 0)
@@ -304,7 +309,9 @@ func TestRouterSubmitAll(t *testing.T) {
 	shards := memshards.New(t, nil)
 	done := make(chan *pool.Submission, 10)
 	var ss []*pool.Submission
-	for _, ops := range [][]store.Op{incrs("t0", 1), incrs("t1", 1), {incr("t2"), incr("t3")}, incrs("t0", 1), incrs("t1", 1)} {
+	for _, ops := range [][]store.Op{
+		incrs("t0", 1), incrs("t1", 1), {incr("t2"), incr("t3")}, incrs("t0", 1), incrs("t1", 1),
+	} {
 		ss = append(ss, &pool.Submission{Ops: ops, Done: func(s *pool.Submission) { done <- s }})
 	}
 	shards.SubmitAll(ss)

@@ -108,7 +108,8 @@ func TestOfflineReplayWritesCheckpoints(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer log.Close()
-	l, err := ledger.Open(ledger.Options{CheckpointBytes: smallCheckpointBytes}, pebblekv.Options{FS: fs, Dir: "data/state"})
+	l, err := ledger.Open(ledger.Options{CheckpointBytes: smallCheckpointBytes},
+		pebblekv.Options{FS: fs, Dir: "data/state"})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -242,7 +242,8 @@ func Recover(srcDir, dstDir, name string) (info RecoverInfo, err error) {
 		info.Entry, _ = l.Applied()
 		info.LogTime = time.UnixMilli(l.LogTime()).UTC()
 		if err == nil && info.Entry == 0 {
-			return fmt.Errorf("node %q joined its cluster but received no data; recover from another node, or restore a backup", info.Node.Name)
+			return fmt.Errorf("node %q joined its cluster but received no data; recover from another node, or restore a backup",
+				info.Node.Name)
 		}
 		return err
 	}

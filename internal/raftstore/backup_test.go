@@ -72,7 +72,8 @@ func TestBackup(t *testing.T) {
 		t.Error("Restore overwrote an existing data directory")
 	}
 
-	if _, err := restore(t, bytes.NewReader(backup.Bytes()[:backup.Len()-1]), dir+"/truncated", "b"); !errors.Is(err, backupfile.ErrInvalid) {
+	if _, err := restore(t, bytes.NewReader(backup.Bytes()[:backup.Len()-1]), dir+"/truncated", "b"); !errors.Is(err,
+		backupfile.ErrInvalid) {
 		t.Errorf("Restore of a truncated backup: got %v, want %v", err, backupfile.ErrInvalid)
 	}
 	if _, err := restore(t, bytes.NewReader(backup.Bytes()), dir+"/truncated", "b"); err != nil {
@@ -107,8 +108,8 @@ func TestBackupAfterFailedCheckpoint(t *testing.T) {
 	}
 }
 
-// TestElectionsAfterRestore grows a restored node to a cluster, and then passes the lead around. The terms of the backup's cluster
-// must not carry over, or a node would compare them with those of the new log.
+// TestElectionsAfterRestore grows a restored node to a cluster, and then passes the lead around. The terms
+// of the backup's cluster must not carry over, or a node would compare them with those of the new log.
 func TestElectionsAfterRestore(t *testing.T) {
 	t.Parallel()
 	dir, net := t.TempDir(), newNetwork()
@@ -121,7 +122,9 @@ func TestElectionsAfterRestore(t *testing.T) {
 	if _, err := restore(t, &backup, dir+"/n1", "n1"); err != nil {
 		t.Fatal(err)
 	}
-	nodes := startCluster(t, net, 3, ignoreFatal, func(cfg *Config) { cfg.FS, cfg.Dir = wal.DiskFS(), dir+"/"+cfg.NodeName })
+	nodes := startCluster(t, net, 3, ignoreFatal, func(cfg *Config) {
+		cfg.FS, cfg.Dir = wal.DiskFS(), dir+"/"+cfg.NodeName
+	})
 	for i, next := range []*member{nodes[1], nodes[2], nodes[0]} {
 		poll.UntilNoError(t, "the transfer", func() error { return next.TransferLeadership(t.Context(), next.cfg.NodeName) })
 		if got, want := do(t, next.pool, add("c", 1, store.RequestID{}))[0].Value, quipu.Int(int64(2+i)); got != want {
@@ -147,7 +150,8 @@ func TestFailedRestoreCleansUp(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, path := range []string{dir + "/existing", dir + "/new/data"} {
-		if _, err := restore(t, strings.NewReader("not a backup"), path, "a"); err == nil || strings.Contains(err.Error(), "remove") {
+		_, err := restore(t, strings.NewReader("not a backup"), path, "a")
+		if err == nil || strings.Contains(err.Error(), "remove") {
 			t.Errorf("%s: got %v, want an error that does not ask for manual removal", path, err)
 		}
 	}
@@ -203,7 +207,8 @@ func TestRecover(t *testing.T) {
 	}
 }
 
-// TestRecoverAfterSnapshot recovers a member that stopped after it had installed a snapshot, but before it had restarted its log.
+// TestRecoverAfterSnapshot recovers a member that stopped after it had installed a snapshot, but
+// before it had restarted its log.
 func TestRecoverAfterSnapshot(t *testing.T) {
 	for name, logContinues := range map[string]bool{"obsolete log": false, "current log": true} {
 		t.Run(name, func(t *testing.T) {

@@ -172,7 +172,9 @@ func startDiskCluster(b *testing.B) *Store {
 			b.Fatal(err)
 		}
 		b.Cleanup(func() { t.Close() })
-		cfg := Config{Dir: b.TempDir(), NodeName: fmt.Sprintf("n%d", i+1), PeerAddr: t.Addr(), Transport: t, MinFreeSpaceBytes: 1}
+		cfg := Config{
+			Dir: b.TempDir(), NodeName: fmt.Sprintf("n%d", i+1), PeerAddr: t.Addr(), Transport: t, MinFreeSpaceBytes: 1,
+		}
 		if i > 0 {
 			if cfg.Identity, err = Join(b.Context(), cfg, joinAddrs, false /* bootstrap */); err != nil {
 				b.Fatal(err)

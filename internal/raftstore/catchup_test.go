@@ -69,7 +69,9 @@ func TestCatchUpDoesNotBlockCommits(t *testing.T) {
 	for _, m := range nodes[:2] {
 		m.restart(t)
 	}
-	poll.Until(t, "a leader after the restart", func() bool { return leaderIndex(nodes[:2]) >= 0 && nodes[0].Ready() == nil })
+	poll.Until(t, "a leader after the restart", func() bool {
+		return leaderIndex(nodes[:2]) >= 0 && nodes[0].Ready() == nil
+	})
 	readGate.Lock()
 	follower.endpoint.setPartitioned(false)
 	poll.Until(t, "a blocked log read", func() bool { return waiting.Load() > 0 })

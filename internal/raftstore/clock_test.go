@@ -69,7 +69,8 @@ func TestClockSteps(t *testing.T) {
 				machine.awake.Add(int64(timekeeperPeriod))
 			}
 			after := s.Clock()
-			if got := after.LogTime.Sub(before); got != test.want || after.Steps != test.steps || (after.Warning != "") != test.warns {
+			got := after.LogTime.Sub(before)
+			if got != test.want || after.Steps != test.steps || (after.Warning != "") != test.warns {
 				t.Errorf("got %v, %d steps and warning %q; want %v, %d steps and a warning: %v",
 					got, after.Steps, after.Warning, test.want, test.steps, test.warns)
 			}

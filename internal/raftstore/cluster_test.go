@@ -59,7 +59,9 @@ type handler interface {
 func newNetwork() *network { return &network{nodes: make(map[string]*endpoint)} }
 
 func (n *network) listen(t *testing.T, addr string) *endpoint {
-	p := &endpoint{net: n, addr: addr, inbox: make(chan func(), 10_000), stop: make(chan struct{}), handler: &StartupHandler{Name: addr}}
+	p := &endpoint{
+		net: n, addr: addr, inbox: make(chan func(), 10_000), stop: make(chan struct{}), handler: &StartupHandler{Name: addr},
+	}
 	n.mu.Lock()
 	n.nodes[addr] = p
 	n.mu.Unlock()
@@ -296,7 +298,8 @@ func TestNoSecondCluster(t *testing.T) {
 		t.Fatalf("Join: got member %d of cluster %s, want an error", identity.ID, identity.Cluster)
 	}
 	first.endpoint.serve(&StartupHandler{Name: "n2", Bootstrap: true})
-	if identity, err := Join(ctx, cfg, []string{"n2"}, true /* bootstrap */); err != nil || identity.ID != replica.BootstrapID {
+	identity, err := Join(ctx, cfg, []string{"n2"}, true /* bootstrap */)
+	if err != nil || identity.ID != replica.BootstrapID {
 		t.Fatalf("Join with no existing cluster: got %+v, %v; want the bootstrap ID", identity, err)
 	}
 }

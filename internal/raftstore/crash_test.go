@@ -86,7 +86,8 @@ func TestCrash(t *testing.T) {
 					t.Fatal(err)
 				}
 				if v := results[0].Value.Floor(); v < minValue || v > sent[name] {
-					t.Fatalf("seed %d, run %d: got %s = %d, want %d (acknowledged) to %d (sent)", seed, run, name, v, minValue, sent[name])
+					t.Fatalf("seed %d, run %d: got %s = %d, want %d (acknowledged) to %d (sent)",
+						seed, run, name, v, minValue, sent[name])
 				}
 				acked[name], sent[name] = results[0].Value.Floor(), results[0].Value.Floor()
 			}
@@ -334,7 +335,8 @@ func TestFailedWriteWhileOpening(t *testing.T) {
 		var count atomic.Int64
 		var opened atomic.Bool
 		cfg := testConfig(errorfs.Wrap(disk, errorfs.InjectorFunc(func(op errorfs.Op) error {
-			if op.Kind.ReadOrWrite() == errorfs.OpIsWrite && op.Kind != errorfs.OpFileClose && !opened.Load() && count.Add(1) == n {
+			if op.Kind.ReadOrWrite() == errorfs.OpIsWrite && op.Kind != errorfs.OpFileClose &&
+				!opened.Load() && count.Add(1) == n {
 				return syscall.EIO
 			}
 			return nil

@@ -64,7 +64,9 @@ func deletions() []deletion {
 	counters, items := secretOps(store.OpAdd, nil), secretOps(store.OpAddItem, nil)
 	expiring := secretOps(store.OpAdd, ttl(365*24*time.Hour.Milliseconds()))
 	drop := store.Op{Kind: store.OpDropTenant, Tenant: secretTenant}
-	again := store.Op{Kind: store.OpAdd, Tenant: secretTenant, Name: "again", Value: quipu.Int(1), Options: expiring[0].Options}
+	again := store.Op{
+		Kind: store.OpAdd, Tenant: secretTenant, Name: "again", Value: quipu.Int(1), Options: expiring[0].Options,
+	}
 	onSet := func(kind store.Kind, options *store.Options) []store.Op {
 		return []store.Op{{Kind: kind, Tenant: secretTenant, Name: items[0].Name, Options: options}}
 	}
@@ -114,7 +116,8 @@ func (d *deletion) run(t *testing.T, p *pool.Pool, saveOn ...*Store) store.Op {
 // check verifies the live data after run.
 func (d *deletion) check(t *testing.T, s *Store, p *pool.Pool, live store.Op) {
 	t.Helper()
-	if r := do(t, p, live, add("live", 0, store.RequestID{})); !r[0].Replayed || r[0].Value != quipu.Int(5) || r[1].Value != quipu.Int(5) {
+	r := do(t, p, live, add("live", 0, store.RequestID{}))
+	if !r[0].Replayed || r[0].Value != quipu.Int(5) || r[1].Value != quipu.Int(5) {
 		t.Errorf("retry and read: got %+v, want a replay and the value 5", r)
 	}
 	if n, err := s.Size(t.Context(), secretTenant); n != d.remaining || err != nil {

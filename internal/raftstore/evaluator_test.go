@@ -216,7 +216,9 @@ func TestLeaderChangeBeforeProposal(t *testing.T) {
 			result, resume := c.pauseCall(old, increment(store.RequestID{}))
 			if fault == "transfer" {
 				next := others[0]
-				poll.UntilNoError(t, "the transfer", func() error { return next.TransferLeadership(t.Context(), next.cfg.NodeName) })
+				poll.UntilNoError(t, "the transfer", func() error {
+					return next.TransferLeadership(t.Context(), next.cfg.NodeName)
+				})
 			} else {
 				old.endpoint.setPartitioned(true)
 				resume() // the effects reach at most the old leader's log
@@ -267,8 +269,10 @@ func TestReplyAfterLeaderChange(t *testing.T) {
 			origin.endpoint.setPartitioned(false)
 			c.expect(result, 1)
 			c.expectTotal(11, c.nodes...)
-			if calls, snapshots := c.evaluator.calls.Load(), origin.Stats().Snapshots; calls != 1 || source == "snapshot" && snapshots < 2 {
-				t.Errorf("got %d evaluations and %d snapshots, want 1 evaluation and a recovery from the %s", calls, snapshots, source)
+			calls, snapshots := c.evaluator.calls.Load(), origin.Stats().Snapshots
+			if calls != 1 || source == "snapshot" && snapshots < 2 {
+				t.Errorf("got %d evaluations and %d snapshots, want 1 evaluation and a recovery from the %s",
+					calls, snapshots, source)
 			}
 		})
 	}
@@ -323,7 +327,8 @@ func TestCloseDuringEvaluation(t *testing.T) {
 	c.expectTotal(1, others...)
 }
 
-// TestEvaluationFailure checks that a leader that cannot read a call's names stops, completes the batch, and logs nothing.
+// TestEvaluationFailure checks that a leader that cannot read a call's names stops, completes the
+// batch, and logs nothing.
 func TestEvaluationFailure(t *testing.T) {
 	t.Parallel()
 	var broken atomic.Bool
@@ -356,7 +361,8 @@ func TestEvaluationFailure(t *testing.T) {
 	broken.Store(false)
 	s = open(t, cfg)
 	defer s.Close()
-	if b := submitBatch(s, increment(store.RequestID{})); b.Code != quipu.CodeOK || !strings.HasPrefix(b.Results[0].Reply, "2 ") {
+	b := submitBatch(s, increment(store.RequestID{}))
+	if b.Code != quipu.CodeOK || !strings.HasPrefix(b.Results[0].Reply, "2 ") {
 		t.Errorf("after a restart: got %v, %+v; want the value 2", b.Code, b.Results)
 	}
 }

@@ -27,7 +27,8 @@ func TestLagInApplyingLog(t *testing.T) {
 	do(t, ahead.pool, add("c", 1, store.RequestID{}))
 	poll.Until(t, "only the lagging node to step aside", func() bool {
 		m := ahead.Members()[0]
-		return m.Condition == health.Degraded && m.Role == "voter" && behind.Ready() != nil && ahead.Ready() == nil && other.Ready() == nil
+		return m.Condition == health.Degraded && m.Role == "voter" && behind.Ready() != nil &&
+			ahead.Ready() == nil && other.Ready() == nil
 	})
 	poll.Until(t, "a transfer to the lagging node to be rejected", func() bool {
 		return errors.Is(ahead.TransferLeadership(t.Context(), "n1"), ErrRejected)

@@ -52,7 +52,7 @@ func TestExpectedClusterRefusesDirectory(t *testing.T) {
 			}
 			before := files.String()
 
-			for _, cfg.Identity = range []Identity{{}, {other, 2}} {
+			for _, cfg.Identity = range []Identity{{}, {Cluster: other, ID: 2}} {
 				if _, err := Open(cfg); !errors.Is(err, ErrRejected) {
 					t.Fatalf("Open as %v: got %v, want ErrRejected", cfg.Identity, err)
 				}

@@ -13,7 +13,8 @@ func TestListedVoters(t *testing.T) {
 	for _, row := range []struct{ voters, outgoing, want []uint64 }{
 		{five, three, three}, {five, nil, five}, {three, five, five}, {three, nil, three},
 	} {
-		if got := listedVoters(&raftpb.ConfState{Voters: row.voters, VotersOutgoing: row.outgoing}); !slices.Equal(got, row.want) {
+		got := listedVoters(&raftpb.ConfState{Voters: row.voters, VotersOutgoing: row.outgoing})
+		if !slices.Equal(got, row.want) {
 			t.Errorf("voters %v, outgoing %v: got %v, want %v", row.voters, row.outgoing, got, row.want)
 		}
 	}

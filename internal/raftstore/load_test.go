@@ -48,7 +48,8 @@ func TestLargeLogVolume(t *testing.T) {
 // batches both below and above BackgroundBatchOps.
 func TestConcurrentWriters(t *testing.T) {
 	cfg := Config{
-		Dir: t.TempDir(), NodeName: "n", SegmentBytes: 1 << 20, LogBytes: 4 << 20, BackgroundBatchOps: 100, MinFreeSpaceBytes: 1,
+		Dir: t.TempDir(), NodeName: "n", SegmentBytes: 1 << 20, LogBytes: 4 << 20,
+		BackgroundBatchOps: 100, MinFreeSpaceBytes: 1,
 	}
 	s := open(t, cfg)
 	p := newPool(t, s)

@@ -47,9 +47,13 @@ func (r *localReader) staleness() time.Duration {
 	return max(age, 0) + 2*r.Config.TickInterval*time.Duration(r.Config.ElectionTicks)
 }
 
-var errNoStateYet = &quipu.Error{Code: quipu.CodeNotReady, Message: "this node has just joined its cluster and has no data yet"}
+var errNoStateYet = &quipu.Error{
+	Code: quipu.CodeNotReady, Message: "this node has just joined its cluster and has no data yet",
+}
 
-var errCorruptRead = &quipu.Error{Code: quipu.CodeNotReady, Message: "this node's copy of the data is corrupt; use another node"}
+var errCorruptRead = &quipu.Error{
+	Code: quipu.CodeNotReady, Message: "this node's copy of the data is corrupt; use another node",
+}
 
 // readLocal calls read with the ledger. It fails on a new member that is still waiting for its first
 // snapshot, and while a downtime needs confirmation.
@@ -91,7 +95,9 @@ func (r *localReader) Read(ctx context.Context, ops []store.Op, results []store.
 
 // List implements store.Reader.
 func (r *localReader) List(ctx context.Context, req store.ListRequest) (store.ListPage, error) {
-	return readLocal(r, func(l *ledger.DiskLedger) (store.ListPage, error) { return l.List(ctx, r.clock.Timestamp(), req) })
+	return readLocal(r, func(l *ledger.DiskLedger) (store.ListPage, error) {
+		return l.List(ctx, r.clock.Timestamp(), req)
+	})
 }
 
 // Size implements store.Reader.

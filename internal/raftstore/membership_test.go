@@ -116,7 +116,9 @@ func TestRollback(t *testing.T) {
 	failed := make(chan error, 1)
 	cfg.Fatal = func(err error) { failed <- err }
 	m := net.start(t, cfg, "n1")
-	poll.Until(t, "three voters", func() bool { return len(nodes[0].pipeline.RaftStatus().Config.Voters[0]) == 3 && m.Ready() == nil })
+	poll.Until(t, "three voters", func() bool {
+		return len(nodes[0].pipeline.RaftStatus().Config.Voters[0]) == 3 && m.Ready() == nil
+	})
 	do(t, m.pool, add("c", 1, store.RequestID{}))
 	old := m.cfg.FS.(crashFS).Crash()
 	for range 5 {
@@ -134,7 +136,9 @@ func TestRollback(t *testing.T) {
 // TestLateSurvivor keeps a node away until neither the others' incarnations nor their logs show the rollback.
 func TestLateSurvivor(t *testing.T) {
 	t.Parallel()
-	nodes := startCluster(t, newNetwork(), 3, ignoreFatal, func(c *Config) { c.FS = crashFS{newCrashDisk(vfs.NewCrashableMem())} })
+	nodes := startCluster(t, newNetwork(), 3, ignoreFatal, func(c *Config) {
+		c.FS = crashFS{newCrashDisk(vfs.NewCrashableMem())}
+	})
 	restored, survivor := nodes[:2], nodes[2]
 	old := []vfs.FS{nodes[0].cfg.FS.(crashFS).Crash(), nodes[1].cfg.FS.(crashFS).Crash()}
 	for range 20 { // a crash can lose the commit index of the last entries
@@ -165,7 +169,9 @@ func TestLateSurvivor(t *testing.T) {
 
 	survivor.restart(t)
 	defer survivor.stop()
-	poll.Until(t, "the survivor to fail or catch up", func() bool { return survivor.Err() != nil || survivor.Ready() == nil })
+	poll.Until(t, "the survivor to fail or catch up", func() bool {
+		return survivor.Err() != nil || survivor.Ready() == nil
+	})
 	if err := survivor.Err(); !errors.Is(err, replica.ErrDiverged) {
 		t.Errorf("got error %v, want a divergence", err)
 	}
@@ -178,7 +184,9 @@ func TestLateSurvivor(t *testing.T) {
 func TestSoleVoterRolledBack(t *testing.T) {
 	t.Parallel()
 	net := newNetwork()
-	first := startCluster(t, net, 1, ignoreFatal, func(c *Config) { c.FS = crashFS{newCrashDisk(vfs.NewCrashableMem())} })[0]
+	first := startCluster(t, net, 1, ignoreFatal, func(c *Config) {
+		c.FS = crashFS{newCrashDisk(vfs.NewCrashableMem())}
+	})[0]
 	old := first.cfg.FS.(crashFS).Crash()
 	var last *member
 	for _, name := range []string{"n2", "n3"} {
@@ -222,7 +230,9 @@ func TestLeaderLacksCommittedEntry(t *testing.T) {
 			m := nodes[2]
 			m.restart(t) // alone, so that it applies no further entry
 			defer m.stop()
-			poll.Until(t, "the log to be replayed", func() bool { return m.reads.LastApplied() == m.pipeline.RaftStatus().GetCommit() })
+			poll.Until(t, "the log to be replayed", func() bool {
+				return m.reads.LastApplied() == m.pipeline.RaftStatus().GetCommit()
+			})
 			index, term := m.reads.Applied()
 			receive := func(msg *raftpb.Message) {
 				msg.From, msg.To = new(nodes[0].id), new(m.id)
@@ -406,7 +416,8 @@ func TestNoBootstrapAfterLeave(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	err = errors.Join(d.Init(datadir.NewID(), 2), d.MarkReady(), d.SetPeers([]string{"other"}, false), d.Leave(), d.Close())
+	err = errors.Join(d.Init(datadir.NewID(), 2), d.MarkReady(), d.SetPeers([]string{"other"}, false),
+		d.Leave(), d.Close())
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -90,7 +90,8 @@ func sleep(ctx context.Context, d time.Duration) {
 func tryRepair(ctx context.Context, cfg *Config) (cluster.Response, error) {
 	node, err := datadir.Read(cfg.FS, cfg.Dir)
 	if err != nil || node.Cluster == (datadir.ID{}) || node.Leaving {
-		return cluster.Response{State: cluster.StateDone}, replica.WrapCorruption(err) // a repair or rebuild has already begun
+		// A repair or rebuild has already begun.
+		return cluster.Response{State: cluster.StateDone}, replica.WrapCorruption(err)
 	}
 	if reason := spaceProblem(cfg, node); reason != "" {
 		return cluster.PendingResponse(reason), nil
@@ -98,7 +99,9 @@ func tryRepair(ctx context.Context, cfg *Config) (cluster.Response, error) {
 	r := cluster.PendingResponse("no other node of the cluster is reachable")
 	for _, addr := range cluster.PeerAddrs(cfg, cfg.JoinAddrs, node) {
 		ctx, cancel := context.WithTimeout(ctx, cluster.CommandTimeout)
-		reply, err := cluster.SendCommand(ctx, cfg.Transport, addr, cluster.Command{Action: cluster.ActionRepair, Name: node.Name, Member: node.RaftID})
+		reply, err := cluster.SendCommand(ctx, cfg.Transport, addr, cluster.Command{
+			Action: cluster.ActionRepair, Name: node.Name, Member: node.RaftID,
+		})
 		cancel()
 		if err == nil && reply.Cluster == node.Cluster {
 			r = reply
@@ -133,7 +136,8 @@ func spaceProblem(cfg *Config, node datadir.Node) string {
 		}
 	}
 	if usage, err := cfg.FS.GetDiskUsage(cfg.Dir); err == nil && usage.AvailBytes < uint64(needed) {
-		return fmt.Sprintf("the repair needs %d MiB of free disk space, because it keeps the old data until it ends", needed>>20+1)
+		return fmt.Sprintf("the repair needs %d MiB of free disk space, because it keeps the old data until it ends",
+			needed>>20+1)
 	}
 	return ""
 }
@@ -228,7 +232,8 @@ func (r *repairRequester) step() time.Duration {
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), cluster.CommandTimeout)
 	defer cancel()
-	if reply := r.admin.execute(ctx, cluster.Command{Action: cluster.ActionRepair, Name: r.Config.NodeName, Member: r.ID}); reply.State == cluster.StateDone {
+	reply := r.admin.execute(ctx, cluster.Command{Action: cluster.ActionRepair, Name: r.Config.NodeName, Member: r.ID})
+	if reply.State == cluster.StateDone {
 		r.Lifecycle.Fail(r.cause.Load().err)
 	} else {
 		r.wait.log(reply.Reason)
@@ -298,8 +303,8 @@ func (g *repairGranter) replicationProblem(corrupt uint64, members []ledger.Memb
 	return ""
 }
 
-// explainFailure is like replica.WrapCorruption for an error that stops the store. It decides whether the node may resume,
-// needs a repair, or needs an operator.
+// explainFailure is like replica.WrapCorruption for an error that stops the store. It decides
+// whether the node may resume, needs a repair, or needs an operator.
 func (s *Store) explainFailure(err error) error {
 	if s.replica.Dir() == nil {
 		return replica.WrapStartupError(s.cfg, err) // an error about NODE includes the remedy
@@ -315,7 +320,8 @@ func (s *Store) explainFailure(err error) error {
 	return explainCorruption(s.cfg, s.replica.Node(), err)
 }
 
-// explainCorruption adds ErrRepairable to an error that matches ErrCorrupt, or the remedy if the node needs an operator.
+// explainCorruption adds ErrRepairable to an error that matches ErrCorrupt, or the remedy if the
+// node needs an operator.
 func explainCorruption(cfg *Config, node datadir.Node, err error) error {
 	if errors.Is(err, replica.ErrDiverged) {
 		return fmt.Errorf("%w; this copy may hold writes that the others lack, so compare the copies before you replace it; "+

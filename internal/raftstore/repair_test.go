@@ -111,7 +111,8 @@ func TestRepairNeedsHealthyMajority(t *testing.T) {
 	healthy, corrupt, down := nodes[0], nodes[1], nodes[2]
 	down.endpoint.setPartitioned(true)
 	poll.Until(t, "the absence to be noticed", func() bool {
-		return healthy.prober.MajorityDelay(corrupt.id) > maxRepairDelay && healthy.TransferLeadership(t.Context(), "n1") == nil
+		return healthy.prober.MajorityDelay(corrupt.id) > maxRepairDelay &&
+			healthy.TransferLeadership(t.Context(), "n1") == nil
 	})
 	request := cluster.Command{Action: cluster.ActionRepair, Name: "n2", Member: corrupt.id}
 	if r := corrupt.admin.execute(t.Context(), request); r.State != cluster.StatePending {
@@ -144,7 +145,8 @@ func TestRepairRejoinsSameCluster(t *testing.T) {
 	}
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel() // limits Join to one attempt
-	if _, err := Join(ctx, cfg, []string{"n1"}, false /* bootstrap */); !strings.Contains(fmt.Sprint(err), "does not belong to cluster") {
+	if _, err := Join(ctx, cfg, []string{"n1"}, false /* bootstrap */); !strings.Contains(fmt.Sprint(err),
+		"does not belong to cluster") {
 		t.Errorf("Join: got %v, want an error that rejects the other cluster", err)
 	}
 }
@@ -215,7 +217,8 @@ func TestRepairNeedsFastMajority(t *testing.T) {
 	poll.Until(t, "the node to be needed again", func() bool {
 		return leader.prober.ConditionOf(corrupt.id) == health.Corrupt && leader.prober.ConditionOf(hung.id) == health.Healthy
 	})
-	if r := corrupt.admin.execute(t.Context(), cluster.Command{Action: cluster.ActionRepair, Name: "n2", Member: corrupt.id}); r.State != cluster.StatePending {
+	r := corrupt.admin.execute(t.Context(), cluster.Command{Action: cluster.ActionRepair, Name: "n2", Member: corrupt.id})
+	if r.State != cluster.StatePending {
 		t.Errorf("got %+v, want the repair to be pending", r)
 	}
 }

@@ -32,7 +32,8 @@ func tryResume(ctx context.Context, cfg *Config, since time.Time) (cluster.Respo
 	node, err := datadir.Read(cfg.FS, cfg.Dir)
 	switch {
 	case errors.Is(err, fs.ErrNotExist), err == nil && (!node.Ready || node.Leaving):
-		return cluster.Response{State: cluster.StateDone}, nil // the node has no data to resume with, so it joins as a new member
+		// The node has no data to resume with, so it joins as a new member.
+		return cluster.Response{State: cluster.StateDone}, nil
 	case err != nil:
 		return cluster.Response{}, replica.WrapCorruption(err)
 	case node.Diverged:

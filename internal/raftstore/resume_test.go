@@ -66,7 +66,8 @@ func TestReadErrorsDuringOpen(t *testing.T) {
 			left.Store(unlimited)
 			after := repairOnce(cfg, cause)
 			if !errors.Is(cause, ErrRepairable) || !errors.Is(during, context.Canceled) || after != nil {
-				t.Fatalf("after %d reads: Open: %v\nRepair during the errors: %v\nRepair after them: %v", reads, cause, during, after)
+				t.Fatalf("after %d reads: Open: %v\nRepair during the errors: %v\nRepair after them: %v",
+					reads, cause, during, after)
 			}
 		}
 		if got := increment(); got != 2 {

@@ -115,7 +115,9 @@ func TestSnapshotWaitsForSpace(t *testing.T) {
 			learner.restart(t)
 			defer learner.stop()
 
-			poll.Until(t, "the leader to see a full disk", func() bool { return leader.Members()[1].Condition == health.DiskFull })
+			poll.Until(t, "the leader to see a full disk", func() bool {
+				return leader.Members()[1].Condition == health.DiskFull
+			})
 			if err := learner.Ready(); !errors.Is(err, quipu.ErrDiskFull) {
 				t.Errorf("Ready: got %v, want ErrDiskFull", err)
 			}

@@ -105,7 +105,9 @@ func TestStaleReads(t *testing.T) {
 // before their deadline, even if no further write arrives.
 func TestPartitionRejectsQueuedWrites(t *testing.T) {
 	t.Parallel()
-	nodes := startCluster(t, newNetwork(), 3, func(c *Config) { c.LowLatencyThreshold, c.Deadline = time.Minute, time.Second })
+	nodes := startCluster(t, newNetwork(), 3, func(c *Config) {
+		c.LowLatencyThreshold, c.Deadline = time.Minute, time.Second
+	})
 	var leader int
 	poll.Until(t, "a leader", func() bool { leader = leaderIndex(nodes); return leader >= 0 })
 	m := nodes[leader]
@@ -120,7 +122,9 @@ func TestPartitionRejectsQueuedWrites(t *testing.T) {
 		})
 	}
 	submit()
-	poll.Until(t, "the batch to be in flight or rejected", func() bool { return m.pool.Stats().InFlight == 1 || len(codes) == 1 })
+	poll.Until(t, "the batch to be in flight or rejected", func() bool {
+		return m.pool.Stats().InFlight == 1 || len(codes) == 1
+	})
 	for range 3 {
 		submit()
 	}

@@ -314,7 +314,8 @@ func TestList(t *testing.T) {
 		do(t, p, add(fmt.Sprintf("c%02d", i), int64(i), store.RequestID{}))
 	}
 	page, err := p.List(context.Background(), store.ListRequest{Tenant: quipu.DefaultTenant, Limit: 20, After: "c09"})
-	if err != nil || len(page.Entries) != 20 || page.Entries[0].Name != "c10" || page.Entries[0].Value != quipu.Int(10) || !page.More {
+	if err != nil || len(page.Entries) != 20 || page.Entries[0].Name != "c10" ||
+		page.Entries[0].Value != quipu.Int(10) || !page.More {
 		t.Fatalf("got %+v, %v; want 20 entries starting with c10 = 10, and More set", page, err)
 	}
 	p.Close()

@@ -178,7 +178,8 @@ func (b *Batch) countCall(op *Op) {
 // create its name removes the name if it has expired, and an expiry in the past removes a name at once.
 func mayRemoveName(op *Op) bool {
 	if op.Kind.CreatesName() {
-		return op.Options != nil && op.Options.Expiry.Mode == ExpirySet && (op.Options.Expiry.Absolute || op.Options.Expiry.Ms <= 0)
+		return op.Options != nil && op.Options.Expiry.Mode == ExpirySet &&
+			(op.Options.Expiry.Absolute || op.Options.Expiry.Ms <= 0)
 	}
 	return !op.Kind.IsRead()
 }
@@ -236,7 +237,8 @@ func (b *Batch) Result(ref OpRef, value int64) Result {
 	}
 	res := rr.Result
 	res.Revision += uint64(ref.position)
-	res.Value = quipu.NewDecimal(rr.Old.Floor()+ref.prefixSum, res.Value.Fraction()) // the deltas are integers, so the fractions stay
+	// The deltas are integers, so the fractions stay.
+	res.Value = quipu.NewDecimal(rr.Old.Floor()+ref.prefixSum, res.Value.Fraction())
 	res.Old = quipu.NewDecimal(res.Value.Floor()-value, res.Old.Fraction())
 	res.Existed = rr.Existed || ref.position > 0
 	if rr.Overflows != nil {
@@ -323,13 +325,14 @@ func (b *Batch) AddGroup(g Group) {
 	b.Groups = append(b.Groups, g)
 }
 
-// renameCost limits the number of renames in a commit, because each can make the commit wait for a further read of the storage.
+// renameCost limits the number of renames in a commit, because each can make the commit wait for a
+// further read of the storage.
 const renameCost = 1 << 10
 
-// MaxEncodedOpSize returns an upper bound on the number of bytes that op adds to a log entry. For a call, it includes
-// space for typical effects, so that the evaluation rarely makes a batch grow. Each name that a call declares counts as a
-// record, because loading it costs as much. For a rename, the bound includes renameCost, and for
-// OpAddCells minCellCost.
+// MaxEncodedOpSize returns an upper bound on the number of bytes that op adds to a log entry. For a
+// call, it includes space for typical effects, so that the evaluation rarely makes a batch grow.
+// Each name that a call declares counts as a record, because loading it costs as much. For a
+// rename, the bound includes renameCost, and for OpAddCells minCellCost.
 func MaxEncodedOpSize(op *Op) int {
 	n := recordOverhead + len(op.Tenant) + len(op.Name)
 	switch op.Kind {

@@ -26,8 +26,9 @@ func TestCoalescedResults(t *testing.T) {
 		n := rapid.IntRange(1, 200).Draw(t, "n")
 		for range n {
 			op := Op{Kind: OpAdd, Tenant: quipu.DefaultTenant,
-				Name:  fmt.Sprint("c", rapid.IntRange(0, 3).Draw(t, "name")),
-				Value: quipu.Int(rapid.SampledFrom([]int64{1, 1, 1, -1, 5, math.MaxInt64, math.MinInt64, math.MaxInt64 - 3}).Draw(t, "delta"))}
+				Name: fmt.Sprint("c", rapid.IntRange(0, 3).Draw(t, "name")),
+				Value: quipu.Int(rapid.SampledFrom([]int64{1, 1, 1, -1, 5, math.MaxInt64, math.MinInt64, math.MaxInt64 - 3}).Draw(t,
+					"delta"))}
 			if rapid.IntRange(0, 9).Draw(t, "read") == 0 {
 				op = Op{Kind: OpGet, Tenant: op.Tenant, Name: op.Name}
 			}

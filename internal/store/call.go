@@ -17,28 +17,29 @@ import (
 // A call travels as a OpCall operation with these fields:
 //
 //	Name     the first of Names, or "". It is the scope of the request ID.
-//	Options  the payload, which is the result of Append, and optionally a request ID with a fingerprint (see SetFingerprint)
+//	Options  the payload, which is the result of Append, and optionally a request ID with a
+//	         fingerprint (see SetFingerprint)
 //
-// The result has CodeOK if the procedure committed, and CodeAborted if it did not. Result.Reply holds its reply in
-// both cases. A retry with the request ID of a committed call gets the original reply, and is not evaluated. With any
-// other code, there is no reply. CodeTooLarge means that the writes or the reply exceeded a limit. Of the other parts of
-// the result, only Replayed, Revision and Now are meaningful.
+// The result has CodeOK if the procedure committed, and CodeAborted if it did not. Result.Reply holds its
+// reply in both cases. A retry with the request ID of a committed call gets the original reply, and is
+// not evaluated. With any other code, there is no reply. CodeTooLarge means that the writes or the reply
+// exceeded a limit. Of the other parts of the result, only Replayed, Revision and Now are meaningful.
 //
-// A call takes one operation number, which is the revision of all its writes. It may be part of a group, unless the group
-// is AllOrNothing.
+// A call takes one operation number, which is the revision of all its writes. It may be part of a
+// group, unless the group is AllOrNothing.
 type Call struct {
 	// Names lists the names that the procedure may use. The store loads them in advance.
 	Names []string
 	// Input is opaque to the store.
 	Input string
-	// Deferrable lets the store return CodeDeferred. Only deferrable calls of the same tenant may follow such a call in its
-	// submission, so that deferring them does not reorder the caller's operations.
+	// Deferrable lets the store return CodeDeferred. Only deferrable calls of the same tenant may follow
+	// such a call in its submission, so that deferring them does not reorder the caller's operations.
 	Deferrable bool
 }
 
-// CodeDeferred means that a deferrable call was not applied, because its tenant has used its allowance in the commit. The tenant's
-// later deferrable calls in the batch are not applied either. The caller should submit them again. A OpQuota can be
-// deferred too; see package quotarules. Clients never see this code.
+// CodeDeferred means that a deferrable call was not applied, because its tenant has used its allowance in
+// the commit. The tenant's later deferrable calls in the batch are not applied either. The caller should
+// submit them again. A OpQuota can be deferred too; see package quotarules. Clients never see this code.
 const CodeDeferred quipu.Code = 63
 
 // MarkDeferrable sets Deferrable in an encoded call.
@@ -47,8 +48,8 @@ func MarkDeferrable(encoded []byte) { encoded[0] = 1 }
 // IsDeferrable reports whether Deferrable is set in an encoded call.
 func IsDeferrable(encoded string) bool { return encoded != "" && encoded[0] == 1 }
 
-// Append appends the encoding of c to dst: a byte for Deferrable, the uvarint number of names, each name with its uvarint length,
-// and the input.
+// Append appends the encoding of c to dst: a byte for Deferrable, the uvarint number of names, each
+// name with its uvarint length, and the input.
 func (c *Call) Append(dst []byte) []byte {
 	if dst = append(dst, 0); c.Deferrable {
 		MarkDeferrable(dst[len(dst)-1:])
@@ -103,14 +104,14 @@ type Evaluator interface {
 
 // Tx is a procedure's private view of its tenant. Log time stands still during a call.
 //
-// If the store cannot read its data, or the call exceeds a limit, Do and List fail from then on. The store then ignores the
-// procedure's outcome.
+// If the store cannot read its data, or the call exceeds a limit, Do and List fail from then on.
+// The store then ignores the procedure's outcome.
 type Tx interface {
 	// Now returns log time in Unix milliseconds.
 	Now() int64
-	// Do runs valid operations in order, and fills in results. If allOrNothing is set, the operations behave like such a
-	// Group. Do does not retain ops. An operation fails with CodeInvalid if it has another tenant or a request ID, or if it
-	// does not operate on a name.
+	// Do runs valid operations in order, and fills in results. If allOrNothing is set, the operations
+	// behave like such a Group. Do does not retain ops. An operation fails with CodeInvalid if it has
+	// another tenant or a request ID, or if it does not operate on a name.
 	Do(ops []Op, allOrNothing bool, results []Result)
 	// List is like Reader.List, but only for ListItems.
 	List(req ListRequest) (ListPage, error)

@@ -79,11 +79,13 @@ type kindInfo struct {
 // kinds is the one description of the operations. Validation, the HTTP API and its schema, the client and the stores
 // derive their rules from it.
 var kinds = [...]kindInfo{
-	OpGet:         {name: "get", on: TypeCounter, read: true, args: ArgName},
-	OpStat:        {name: "stat", read: true, args: ArgName},
-	OpCount:       {name: "count", on: TypeSet, read: true, args: ArgName},
-	OpHasItem:     {name: "hasItem", on: TypeSet, read: true, args: ArgName | ArgItem},
-	OpAdd:         {name: "add", on: TypeCounter, creates: true, args: ArgName | ArgDelta | ArgIntegerOnly | ArgBounds | ArgExpiry},
+	OpGet:     {name: "get", on: TypeCounter, read: true, args: ArgName},
+	OpStat:    {name: "stat", read: true, args: ArgName},
+	OpCount:   {name: "count", on: TypeSet, read: true, args: ArgName},
+	OpHasItem: {name: "hasItem", on: TypeSet, read: true, args: ArgName | ArgItem},
+	OpAdd: {
+		name: "add", on: TypeCounter, creates: true, args: ArgName | ArgDelta | ArgIntegerOnly | ArgBounds | ArgExpiry,
+	},
 	OpSet:         {name: "set", on: TypeCounter, creates: true, args: ArgName | ArgValue | ArgExpiry},
 	OpReset:       {name: "reset", on: TypeCounter, args: ArgName | ArgIntegerOnly | ArgExpiry},
 	OpDelete:      {name: "delete", args: ArgName | ArgIntegerOnly},

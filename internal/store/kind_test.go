@@ -34,7 +34,8 @@ func TestValidateFollowsKinds(t *testing.T) {
 	}
 }
 
-// TestValidateRejectsIgnoredOptions checks that an option is an error if its mode or kind would make the store ignore it.
+// TestValidateRejectsIgnoredOptions checks that an option is an error if its mode or kind would
+// make the store ignore it.
 func TestValidateRejectsIgnoredOptions(t *testing.T) {
 	for _, o := range []Options{
 		{Expiry: Expiry{Ms: 1000}},

@@ -145,7 +145,8 @@ func (op *Op) ID() RequestID {
 	return op.Options.ID
 }
 
-// Validate returns an [quipu.Error] with code [quipu.CodeInvalid] if op is malformed. It does not check for reserved tenants.
+// Validate returns an [quipu.Error] with code [quipu.CodeInvalid] if op is malformed. It does not
+// check for reserved tenants.
 func (op *Op) Validate() error {
 	k := op.Kind
 	if !k.Valid() {

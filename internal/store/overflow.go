@@ -59,7 +59,9 @@ func (o *Overflows) Count() int {
 // of consecutive rejections starts. rejectedSum is the wrapping sum of all rejected deltas up to and
 // including position.
 func (o *Overflows) lookup(position uint32) (rejected bool, streakStart uint32, rejectedSum int64) {
-	i, found := slices.BinarySearchFunc(o.Ranges, position, func(x OverflowRange, p uint32) int { return cmp.Compare(x.First, p) })
+	i, found := slices.BinarySearchFunc(o.Ranges, position, func(x OverflowRange, p uint32) int {
+		return cmp.Compare(x.First, p)
+	})
 	if !found {
 		if i == 0 {
 			return false, 0, 0

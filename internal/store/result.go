@@ -17,7 +17,8 @@ type Result struct {
 	Existed bool
 	// MemberExisted is true if the item or field Op.Member existed before the operation. It is false after a failure.
 	MemberExisted bool
-	// Changed is true if the operation modified its name. For example, adding an item that a set already has changes nothing.
+	// Changed is true if the operation modified its name. For example, adding an item that a set
+	// already has changes nothing.
 	Changed bool
 	// Type is the type of the name after the operation.
 	Type NameType
@@ -39,8 +40,9 @@ type Result struct {
 	Reply string
 }
 
-// Delta returns Value minus Old, which is the amount that an add has added. It differs from Op.Value if the add
-// saturated. With Options.Clamp, it can jump to a bound that is further away than an int64; the whole part is then clamped.
+// Delta returns Value minus Old, which is the amount that an add has added. It differs from
+// Op.Value if the add saturated. With Options.Clamp, it can jump to a bound that is further away
+// than an int64; the whole part is then clamped.
 func (r *Result) Delta() quipu.Decimal {
 	d, ok := r.Value.Sub(r.Old)
 	if !ok && r.Value.Sign() < 0 {

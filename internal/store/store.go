@@ -152,8 +152,9 @@ type ListEntry struct {
 	Packed string
 }
 
-// AsError converts err to a *quipu.Error. An error without a code becomes CodeDeadline if it is a context timeout, and
-// CodeNotReady otherwise. Both mean "not applied", so the error of a change that may have taken effect must have a code.
+// AsError converts err to a *quipu.Error. An error without a code becomes CodeDeadline if it is a
+// context timeout, and CodeNotReady otherwise. Both mean "not applied", so the error of a change
+// that may have taken effect must have a code.
 func AsError(err error) *quipu.Error {
 	if e, ok := errors.AsType[*quipu.Error](err); ok {
 		return e

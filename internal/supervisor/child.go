@@ -48,7 +48,9 @@ func newChild(s *Supervisor, p *Program, isNode bool) *child {
 	t := &s.cfg.Timing
 	return &child{
 		Program: p, supervisor: s, isNode: isNode, startTimeout: t.StartTimeout, probeClient: newHTTPClient(),
-		restartBackoff: backoff.ExponentialBackOff{InitialInterval: t.InitialBackoff, Multiplier: 2, MaxInterval: t.MaxBackoff},
+		restartBackoff: backoff.ExponentialBackOff{
+			InitialInterval: t.InitialBackoff, Multiplier: 2, MaxInterval: t.MaxBackoff,
+		},
 	}
 }
 
@@ -143,11 +145,13 @@ func (c *child) scheduleRestart(permanent bool) (delay time.Duration, restart bo
 		return fail("a restart would not help; see " + c.logPath())
 	}
 	if c.restarts == t.MaxRestarts {
-		return fail(fmt.Sprintf("started %d times without staying ready for %v; see %s", c.restarts+1, t.HealthyAfter, c.logPath()))
+		return fail(fmt.Sprintf("started %d times without staying ready for %v; see %s",
+			c.restarts+1, t.HealthyAfter, c.logPath()))
 	}
 	delay = c.restartBackoff.NextBackOff()
 	c.restarts++
-	c.record(EventRestarting, fmt.Sprintf("in %s, restart %d of at most %d in a row", FormatDuration(delay), c.restarts, t.MaxRestarts),
+	c.record(EventRestarting,
+		fmt.Sprintf("in %s, restart %d of at most %d in a row", FormatDuration(delay), c.restarts, t.MaxRestarts),
 		func(p *ProgramStatus) { p.Restarts++ })
 	return delay, true
 }

@@ -62,7 +62,9 @@ func fakeNode(path, addr string) int {
 			http.Error(w, notReadyReason, http.StatusServiceUnavailable)
 		}
 	})
-	http.HandleFunc("/unready", func(_ http.ResponseWriter, r *http.Request) { notReadyReason = r.URL.Query().Get("reason") })
+	http.HandleFunc("/unready", func(_ http.ResponseWriter, r *http.Request) {
+		notReadyReason = r.URL.Query().Get("reason")
+	})
 	http.HandleFunc("/exit", func(_ http.ResponseWriter, r *http.Request) {
 		code, _ := strconv.Atoi(r.URL.Query().Get("code"))
 		os.Exit(code)
@@ -124,7 +126,9 @@ func fakeProgram(dir, name, addr string) Program {
 
 // testTiming returns short intervals that still tolerate a busy machine.
 func testTiming() Timing {
-	return Timing{HealthPeriod: 200 * time.Millisecond, HealthFailures: 3, InitialBackoff: time.Millisecond, HealthyAfter: time.Hour}
+	return Timing{
+		HealthPeriod: 200 * time.Millisecond, HealthFailures: 3, InitialBackoff: time.Millisecond, HealthyAfter: time.Hour,
+	}
 }
 
 // setMembership atomically sets the fake nodes' response to GET /v1/nodes.

@@ -101,11 +101,15 @@ func (l LocalCluster) Config() (Config, error) {
 	var ports portReservations
 	defer ports.release()
 	programs := slices.Concat(balancers, nodes)
-	http, err := ports.reserve("http", l.HTTPPort, offset, programs, func(name string) string { return prev.Program(name).HTTP })
+	http, err := ports.reserve("http", l.HTTPPort, offset, programs, func(name string) string {
+		return prev.Program(name).HTTP
+	})
 	if err != nil {
 		return Config{}, err
 	}
-	resp, err := ports.reserve("resp", l.RESPPort, offset, programs, func(name string) string { return prev.Program(name).RESP })
+	resp, err := ports.reserve("resp", l.RESPPort, offset, programs, func(name string) string {
+		return prev.Program(name).RESP
+	})
 	if err != nil {
 		return Config{}, err
 	}
@@ -138,7 +142,8 @@ func (l LocalCluster) Config() (Config, error) {
 		cfg.Nodes = append(cfg.Nodes, l.nodeProgram(name, http[name], resp[name], peer, advertised, memoryFlags))
 	}
 	if len(balancers) > 0 {
-		if cfg.Balancer, err = l.balancerProgram(http[l.Balancer], resp[l.Balancer], grpc[l.Balancer], cfg.Nodes); err != nil {
+		cfg.Balancer, err = l.balancerProgram(http[l.Balancer], resp[l.Balancer], grpc[l.Balancer], cfg.Nodes)
+		if err != nil {
 			return Config{}, err
 		}
 	}
@@ -273,7 +278,8 @@ func (l LocalCluster) nodeNames(prev *Status, nodeDirs []string) (names []string
 		return nil, fmt.Errorf("%s contains both cluster nodes (n1, n2, ...) and a single node's data from quipu serve: "+
 			"move the single node's files (NODE*, LOCK, wal, state*) to another directory and try again", l.Dir)
 	case datadir.HasNodeData(l.Dir):
-		return nil, fmt.Errorf("%s is the data directory of a single node (quipu serve): choose another directory for the cluster", l.Dir)
+		return nil, fmt.Errorf(
+			"%s is the data directory of a single node (quipu serve): choose another directory for the cluster", l.Dir)
 	case want == 0 && len(names) == 0:
 		want = defaultNodes
 	case want < 0:
@@ -297,13 +303,15 @@ func (l LocalCluster) nodeNames(prev *Status, nodeDirs []string) (names []string
 // ShrinkInstructions returns the commands that shrink the cluster in dir to size nodes. Starting fewer
 // nodes is not enough, because the missing nodes would remain members and count as dead.
 func ShrinkInstructions(dir, httpAddr string, nodes []string, size int) string {
-	text := fmt.Sprintf("To shrink the cluster from %d nodes to %d, run these commands while all %[1]d are up:\n", len(nodes), size)
+	text := fmt.Sprintf("To shrink the cluster from %d nodes to %d, run these commands while all %[1]d are up:\n",
+		len(nodes), size)
 	var dirs []string
 	for _, name := range slices.Backward(nodes[size:]) {
 		text += fmt.Sprintf("  quipu node remove %s --server http://%s\n", name, httpAddr)
 		dirs = append(dirs, filepath.Join(dir, name))
 	}
-	return text + fmt.Sprintf("  quipu down --data %s\n  rm -r %s\nThen start it with --nodes %d.", dir, strings.Join(dirs, " "), size)
+	return text + fmt.Sprintf("  quipu down --data %s\n  rm -r %s\nThen start it with --nodes %d.",
+		dir, strings.Join(dirs, " "), size)
 }
 
 // advertisedAddrs returns, for each node, the address that its peers dial.
@@ -331,7 +339,8 @@ func (l LocalCluster) memoryFlags(nodes int) ([]string, error) {
 		return nil, err
 	}
 	if minimum := int64(nodes) * limit.MinMemoryBytes; total < minimum {
-		return nil, fmt.Errorf("memory-limit: %d MiB is below the minimum of %d MiB for %d nodes", total>>20, minimum>>20, nodes)
+		return nil, fmt.Errorf("memory-limit: %d MiB is below the minimum of %d MiB for %d nodes",
+			total>>20, minimum>>20, nodes)
 	}
 	return []string{"--memory-limit", fmt.Sprint(total / int64(nodes))}, nil
 }
@@ -339,7 +348,9 @@ func (l LocalCluster) memoryFlags(nodes int) ([]string, error) {
 // nodeProgram returns the quipu serve command for one node. peer and advertised map all node names to
 // their peer listen addresses and advertised addresses.
 func (l LocalCluster) nodeProgram(name, http, resp string, peer, advertised map[string]string, flags []string) Program {
-	command := []string{l.Binary, "serve", "--data", filepath.Join(l.Dir, name), "--node", name, "--http", http, "--resp", resp}
+	command := []string{
+		l.Binary, "serve", "--data", filepath.Join(l.Dir, name), "--node", name, "--http", http, "--resp", resp,
+	}
 	command = append(command, "--trust-wall-clock") // a local cluster may run in a laptop's virtual machine, which sleeps
 	if peer != nil {
 		command = append(command, "--peer", peer[name], "--advertise-peer", advertised[name])
@@ -357,10 +368,14 @@ func (l LocalCluster) nodeProgram(name, http, resp string, peer, advertised map[
 		}
 	}
 	command = append(command, flags...)
-	p := Program{Name: name, Command: command, HTTP: http, RESP: resp, Peer: peer[name], LivePath: "/livez", ReadyPath: "/readyz"}
+	p := Program{
+		Name: name, Command: command, HTTP: http, RESP: resp, Peer: peer[name], LivePath: "/livez", ReadyPath: "/readyz",
+	}
 	if l.Debug != "" && name == "n1" {
 		p.UnderDebugger = true
-		delve := []string{debugger, "exec", "--headless", "--accept-multiclient", "--continue", "--listen", l.Debug, l.Binary, "--"}
+		delve := []string{
+			debugger, "exec", "--headless", "--accept-multiclient", "--continue", "--listen", l.Debug, l.Binary, "--",
+		}
 		p.Command = slices.Concat(delve, command[1:])
 	}
 	return p
@@ -451,7 +466,8 @@ func (p *portReservations) reserve(
 			return nil, fmt.Errorf("the ports overlap: %s address %s is already assigned; "+
 				"choose http, resp and peer ports far enough apart for every node to have its own", protocol, addr)
 		case errors.Is(err, syscall.EADDRINUSE):
-			return nil, fmt.Errorf("%w; choose other ports with --%s-port (make: %s_PORT in .env)", err, protocol, strings.ToUpper(protocol))
+			return nil, fmt.Errorf("%w; choose other ports with --%s-port (make: %s_PORT in .env)",
+				err, protocol, strings.ToUpper(protocol))
 		default:
 			return nil, fmt.Errorf("reserve %s port: %w", protocol, err)
 		}

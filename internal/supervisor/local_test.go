@@ -91,12 +91,14 @@ func TestNodeNames(t *testing.T) {
 		if err := prev.write(dir); err != nil {
 			t.Fatal(err)
 		}
-		if got, err := nodeNamesOf(LocalCluster{Dir: dir}); (err != nil) != (c.want == "") || !slices.Equal(got, strings.Fields(c.want)) {
+		got, err := nodeNamesOf(LocalCluster{Dir: dir})
+		if (err != nil) != (c.want == "") || !slices.Equal(got, strings.Fields(c.want)) {
 			t.Errorf("previous members with directories %q: got %v, %v; want %s", c.dirs, got, err, c.want)
 		}
 	}
 
-	if got, err := nodeNamesOf(LocalCluster{Dir: filepath.Join(t.TempDir(), "new")}); err != nil || len(got) != defaultNodes {
+	got, err := nodeNamesOf(LocalCluster{Dir: filepath.Join(t.TempDir(), "new")})
+	if err != nil || len(got) != defaultNodes {
 		t.Errorf("missing directory: got %v, %v; want %d nodes", got, err, defaultNodes)
 	}
 }
@@ -174,7 +176,8 @@ func TestBalancerTimeout(t *testing.T) {
 // could make them join another cluster, and not the user's tokens.
 func TestEnvironment(t *testing.T) {
 	for _, name := range []string{
-		"QUIPU_DEADLINE", "QUIPU_PEER_SECRET", "QUIPU_PEER", "QUIPU_JOIN", "QUIPU_BOOTSTRAP", "QUIPU_ADVERTISE_PEER", "QUIPU_CONFIG",
+		"QUIPU_DEADLINE", "QUIPU_PEER_SECRET", "QUIPU_PEER", "QUIPU_JOIN", "QUIPU_BOOTSTRAP",
+		"QUIPU_ADVERTISE_PEER", "QUIPU_CONFIG",
 		"QUIPU_TOKEN",
 	} {
 		t.Setenv(name, "set here")

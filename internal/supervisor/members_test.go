@@ -83,7 +83,9 @@ func TestFetch(t *testing.T) {
 	}
 
 	// A table store node never has a leader, and must not be skipped.
-	tableStoreNode := serve("table store", func() string { return `{"leader":"","nodes":[{"name":"e","role":"member","state":"alive"}]}` })
+	tableStoreNode := serve("table store", func() string {
+		return `{"leader":"","nodes":[{"name":"e","role":"member","state":"alive"}]}`
+	})
 	membership, err := NewMemberClient(time.Minute, []string{leaderless, tableStoreNode}).Fetch(t.Context())
 	if err != nil || membership.Nodes[0].Name != "e" {
 		t.Errorf("table store: got %+v, %v; want node e", membership, err)

@@ -50,7 +50,8 @@ func TestSupervisorKilled(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if n1 := status.Program("n1"); status.PID != 0 || status.State != StateStopped || n1.PID != 0 || n1.State != StateStopped {
+	n1 := status.Program("n1")
+	if status.PID != 0 || status.State != StateStopped || n1.PID != 0 || n1.State != StateStopped {
 		t.Errorf("got status %+v and node %+v, want both stopped", status, n1)
 	}
 

@@ -88,7 +88,9 @@ func (c *child) reportRestore(ctx context.Context, rec *recovery) {
 		return
 	}
 
-	r := &RestoreReport{ExitTime: rec.exitTime, ExitReason: rec.exitReason, DowntimeMs: downtime.Milliseconds(), Before: before, After: after}
+	r := &RestoreReport{
+		ExitTime: rec.exitTime, ExitReason: rec.exitReason, DowntimeMs: downtime.Milliseconds(), Before: before, After: after,
+	}
 	text := "in " + FormatDuration(downtime)
 	if err != nil {
 		text += fmt.Sprintf("; cannot read node counters: %v", err)
@@ -119,7 +121,8 @@ func (c *child) doHousekeeping(ctx context.Context) {
 
 // fetchCounters fetches c's node counters from the node at addr, which may be any cluster member.
 func (c *child) fetchCounters(ctx context.Context, timeout time.Duration, addr string) (Counters, error) {
-	body, err := getJSON[wire.NodeCounters](ctx, c.supervisor.client, timeout, addr, "/v1/nodes/"+url.PathEscape(c.Name)+"/counters")
+	body, err := getJSON[wire.NodeCounters](ctx, c.supervisor.client, timeout, addr,
+		"/v1/nodes/"+url.PathEscape(c.Name)+"/counters")
 	if err != nil {
 		return nil, err
 	}

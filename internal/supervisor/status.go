@@ -137,8 +137,8 @@ func (s *Status) Programs() []*ProgramStatus {
 // s.RESP is the first node's address.
 func (s *Status) BalancesHTTPOnly() bool { return s.Balancer != nil && s.Balancer.RESP == "" }
 
-const httpOnlyNotice = "NGINX balances HTTP only, because its stream module is missing (Debian: libnginx-mod-stream). " +
-	"Connect Redis clients directly to a node."
+const httpOnlyNotice = "NGINX balances HTTP only, because its stream module is missing (Debian: " +
+	"libnginx-mod-stream). Connect Redis clients directly to a node."
 
 // Ready reports whether the cluster has finished starting and every program is currently ready.
 func (s *Status) Ready() bool { return s.State == StateReady && s.allReady() }
@@ -227,7 +227,8 @@ func (s *Status) WriteTable(w io.Writer) error {
 		if p.PID != 0 {
 			process = strconv.Itoa(p.PID)
 		}
-		fmt.Fprintf(t, "%s\t%s\t%s\t%s\t%s\t%d\t%s\n", p.Name, p.State, process, "http://"+p.HTTP, cmp.Or(p.RESP, "-"), p.Restarts, restore)
+		fmt.Fprintf(t, "%s\t%s\t%s\t%s\t%s\t%d\t%s\n",
+			p.Name, p.State, process, "http://"+p.HTTP, cmp.Or(p.RESP, "-"), p.Restarts, restore)
 	}
 	if s.BalancesHTTPOnly() {
 		fmt.Fprintln(t, httpOnlyNotice)

@@ -44,13 +44,17 @@ func startClusterIn(t *testing.T, dir string, timing Timing, names ...string) *t
 
 func startClusterWithDetection(t *testing.T, dir, detect string, timing Timing, names ...string) *testCluster {
 	t.Helper()
-	s := &testCluster{t: t, dir: dir, addrs: map[string]string{}, events: make(chan Event, 1000), runErr: make(chan error, 1)}
+	s := &testCluster{
+		t: t, dir: dir, addrs: map[string]string{}, events: make(chan Event, 1000), runErr: make(chan error, 1),
+	}
 	var nodes []Program
 	for _, name := range names {
 		s.addrs[name] = freeAddr(t)
 		nodes = append(nodes, fakeProgram(s.dir, name, s.addrs[name]))
 	}
-	supervisor := New(Config{Dir: s.dir, Nodes: nodes, Detection: detect, Timing: timing, OnEvent: func(e Event) { s.events <- e }})
+	supervisor := New(Config{
+		Dir: s.dir, Nodes: nodes, Detection: detect, Timing: timing, OnEvent: func(e Event) { s.events <- e },
+	})
 	ctx, cancel := context.WithCancel(context.Background())
 	s.stop = cancel
 	go func() { s.runErr <- supervisor.Run(ctx) }()
@@ -269,7 +273,8 @@ func TestClusterReady(t *testing.T) {
 	dir := t.TempDir()
 	setN3 := func(role, incarnation string) {
 		setMembership(t, dir, wire.Nodes{Leader: "n1", Nodes: []wire.Node{
-			{Name: "n1", Role: "leader", State: "alive", Incarnation: "1"}, {Name: "n2", Role: "voter", State: "alive", Incarnation: "1"},
+			{Name: "n1", Role: "leader", State: "alive", Incarnation: "1"},
+			{Name: "n2", Role: "voter", State: "alive", Incarnation: "1"},
 			{Name: "n3", Role: role, State: "alive", Incarnation: incarnation}}})
 	}
 	setN3("learner", "1")
@@ -326,7 +331,8 @@ func TestExitCodes(t *testing.T) {
 	s.waitForEvent("n3", EventFailed)
 	status := s.status()
 	n1, n2, n3 := status.Program("n1"), status.Program("n2"), status.Program("n3")
-	if n1.State != StateReady || n2.State != StateFailed || n2.Restarts != 0 || n3.State != StateFailed || n3.Restarts != 3 {
+	if n1.State != StateReady || n2.State != StateFailed || n2.Restarts != 0 ||
+		n3.State != StateFailed || n3.Restarts != 3 {
 		t.Errorf("got %+v, %+v, %+v; want ready, failed after 0 restarts, failed after 3 restarts", n1, n2, n3)
 	}
 	s.get("n1", "/exit?code=3")
@@ -418,7 +424,9 @@ func TestSlowStart(t *testing.T) {
 	defer listener.Close()
 	events := make(chan Event, 1000)
 	supervisor := New(Config{Dir: dir, Timing: timing, OnEvent: func(e Event) { events <- e },
-		Nodes: []Program{{Name: "n1", Command: []string{"sleep", "1000"}, HTTP: listener.Addr().String(), LivePath: "/", ReadyPath: "/"}}})
+		Nodes: []Program{
+			{Name: "n1", Command: []string{"sleep", "1000"}, HTTP: listener.Addr().String(), LivePath: "/", ReadyPath: "/"},
+		}})
 	ctx, cancel := context.WithCancel(t.Context())
 	runErr := make(chan error)
 	go func() { runErr <- supervisor.Run(ctx) }()
@@ -436,7 +444,8 @@ func TestDirInUse(t *testing.T) {
 	s := startCluster(t, testTiming(), "n1")
 	s.waitForEvent("", EventReady)
 	second := New(Config{Dir: s.dir, Nodes: []Program{fakeProgram(s.dir, "n1", freeAddr(t))}})
-	if err := second.Run(t.Context()); err == nil || !strings.Contains(err.Error(), fmt.Sprintf("in use by process %d", os.Getpid())) {
+	err := second.Run(t.Context())
+	if err == nil || !strings.Contains(err.Error(), fmt.Sprintf("in use by process %d", os.Getpid())) {
 		t.Errorf("got %v, want an error that names the lock holder", err)
 	}
 }
@@ -484,7 +493,8 @@ func TestSlowStartReason(t *testing.T) {
 		c.process = &process{startTime: time.Now().Add(time.Minute - time.Duration(i)*time.Hour)}
 		c.checkReadiness(t.Context())
 	}
-	if len(details) != 2 || !strings.Contains(details[0], "starting") || !strings.Contains(details[1], "needs confirmation") {
+	if len(details) != 2 || !strings.Contains(details[0], "starting") ||
+		!strings.Contains(details[1], "needs confirmation") {
 		t.Errorf("got events %q, want one for each reason", details)
 	}
 }

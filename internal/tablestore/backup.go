@@ -71,14 +71,17 @@ func (s *sender) exportSnapshot(ctx context.Context, w *backupfile.Writer, root 
 			s.keepSnapshot(ctx, root)
 		}
 	})
-	err := lsm.View(ctx, s.store.table, root, func(dir string, fs vfs.FS) error { return w.Export(ctx, s.owner.index, dir, fs) })
+	err := lsm.View(ctx, s.store.table, root, func(dir string, fs vfs.FS) error {
+		return w.Export(ctx, s.owner.index, dir, fs)
+	})
 	if errors.Is(err, lsm.ErrCorrupt) && !s.keepSnapshot(ctx, root) {
 		return lsm.ErrNotPinned
 	}
 	return err
 }
 
-// keepSnapshot renews the pin of a snapshot, and reports whether it is certain that no owner has deleted any of its blobs.
+// keepSnapshot renews the pin of a snapshot, and reports whether it is certain that no owner has
+// deleted any of its blobs.
 func (s *sender) keepSnapshot(ctx context.Context, root lsm.Root) bool {
 	kept, err := queryGob[bool](ctx, s, opKeepSnapshot, root)
 	return kept && err == nil

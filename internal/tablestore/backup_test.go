@@ -250,7 +250,8 @@ func TestVerifyNamesEachDamagedBlob(t *testing.T) {
 			for name, damage := range blobDamages {
 				c.db.SetBlob(id, damage(data))
 				_, got, err := c.verify(nil)
-				if err != nil || len(got) != 1 || !strings.HasPrefix(got[0], fmt.Sprint(id.Shard)) || !strings.Contains(got[0], id.String()) {
+				if err != nil || len(got) != 1 || !strings.HasPrefix(got[0], fmt.Sprint(id.Shard)) ||
+					!strings.Contains(got[0], id.String()) {
 					c.Errorf("blob %s %s: got %q, %v", id, name, got, err)
 				}
 			}

@@ -63,7 +63,8 @@ func (c *clock) run(ctx context.Context) {
 		_, err := c.now()
 		switch {
 		case err != nil && !wrong:
-			c.logger.Error("clock differs from the database's; releasing all shards", "offset", c.offset(), "limit", MaxClockOffset)
+			c.logger.Error("clock differs from the database's; releasing all shards",
+				"offset", c.offset(), "limit", MaxClockOffset)
 		case err == nil && wrong:
 			c.logger.Info("clock agrees with the database's again")
 		}

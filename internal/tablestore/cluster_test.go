@@ -112,7 +112,9 @@ func (c *cluster) start(name string) *node {
 	n := &node{cluster: c}
 	cfg := Config{
 		Table: c.db.Connect(n.intercept), Transport: n, Node: name, Peer: name + ":1", HTTP: name + ":2", Version: "test",
-		Evaluator: storetest.Evaluator{}, CacheBytes: 6 << 20, Now: func() time.Time { return time.Now().Add(n.wallOffset.get()) },
+		Evaluator: storetest.Evaluator{}, CacheBytes: 6 << 20, Now: func() time.Time {
+			return time.Now().Add(n.wallOffset.get())
+		},
 	}
 	if c.configure != nil {
 		c.configure(&cfg)
@@ -340,7 +342,8 @@ func (s *Store) addOp(shard int) store.Op {
 
 func (s *Store) get(shard int) (int64, error) {
 	results := make([]store.Result, 1)
-	err := s.Shards()[shard].Read(context.Background(), []store.Op{{Kind: store.OpGet, Tenant: s.tenantOf(shard), Name: "n"}}, results)
+	err := s.Shards()[shard].Read(context.Background(),
+		[]store.Op{{Kind: store.OpGet, Tenant: s.tenantOf(shard), Name: "n"}}, results)
 	return results[0].Value.Floor(), errors.Join(err, results[0].Err())
 }
 

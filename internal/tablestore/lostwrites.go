@@ -13,11 +13,12 @@ import (
 	"github.com/quipudb/quipu/internal/timeline"
 )
 
-// rollbackDetector reports if a shard's head lacks a record that this process has written, or has seen in an earlier head.
-// It is safe for concurrent use.
+// rollbackDetector reports if a shard's head lacks a record that this process has written, or has
+// seen in an earlier head. It is safe for concurrent use.
 //
-// A running shard notices lost writes by itself. However, a database usually loses writes in a crash or a restore, and the
-// shard stops during that outage. Every node reads every head from time to time, so any node that kept running can notice.
+// A running shard notices lost writes by itself. However, a database usually loses writes in a
+// crash or a restore, and the shard stops during that outage. Every node reads every head from time
+// to time, so any node that kept running can notice.
 type rollbackDetector struct {
 	table.Table
 	report func(error)
@@ -112,6 +113,7 @@ func (o *owner) lostWritesError() error {
 		return nil
 	}
 	return &quipu.Error{Code: quipu.CodeShardStopped, Message: fmt.Sprintf(
-		"shard %d is stopped because the database lost acknowledged writes; repair the database and restart node %s, or restore a backup",
+		"shard %d is stopped because the database lost acknowledged writes; "+
+			"repair the database and restart node %s, or restore a backup",
 		o.index, node)}
 }

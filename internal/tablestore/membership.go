@@ -76,7 +76,9 @@ type membership struct {
 func newMembership(cfg *Config, t table.Table, c *clock, self rpc.Endpoint, status func() status) *membership {
 	m := &membership{
 		cfg: cfg, table: t, clock: c, status: status, members: make(map[uint64]*member),
-		self: heartbeat{Endpoint: self, HTTP: cfg.HTTP, RESP: cfg.RESP, Version: cfg.Version, LedgerVersion: ledger.MaxVersion},
+		self: heartbeat{
+			Endpoint: self, HTTP: cfg.HTTP, RESP: cfg.RESP, Version: cfg.Version, LedgerVersion: ledger.MaxVersion,
+		},
 	}
 	m.current.Store(new(view))
 	return m
@@ -140,7 +142,8 @@ func (m *membership) databaseError() error {
 	if m.lastError == nil || time.Since(m.lastSuccess) < m.outageTimeout() || time.Since(m.firstError) < m.period() {
 		return nil
 	}
-	return fmt.Errorf("the database has been unreachable for %s: %v", time.Since(m.lastSuccess).Round(time.Second), m.lastError)
+	return fmt.Errorf("the database has been unreachable for %s: %v",
+		time.Since(m.lastSuccess).Round(time.Second), m.lastError)
 }
 
 func (m *membership) nextRow(st status) table.Heartbeat {

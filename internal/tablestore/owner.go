@@ -133,7 +133,8 @@ func (o *owner) run(ctx context.Context) {
 
 // expectsTakeover reports whether some node is likely to acquire the shard before the next round.
 func (o *owner) expectsTakeover() bool {
-	return (o.orphan.ownerDown || o.orphan.ownerID == o.store.self.ID) && time.Since(o.orphan.since) < o.store.cfg.FailureTimeout
+	return (o.orphan.ownerDown || o.orphan.ownerID == o.store.self.ID) &&
+		time.Since(o.orphan.since) < o.store.cfg.FailureTimeout
 }
 
 // reconcile compares the head with the view, and acquires or hands over the shard if necessary. invitation is the
@@ -166,7 +167,8 @@ func (o *owner) claims(e *member) bool {
 // isSettled reports whether the owner in the cached head claims the shard, and no other node does.
 func (o *owner) isSettled(v *view) bool {
 	id := o.route.head.Load().owner.ID
-	return o.claims(v.find(id)) && !slices.ContainsFunc(v.members, func(e member) bool { return e.ID != id && o.claims(&e) })
+	return o.claims(v.find(id)) &&
+		!slices.ContainsFunc(v.members, func(e member) bool { return e.ID != id && o.claims(&e) })
 }
 
 func (o *owner) acquireIfDue(ctx context.Context, v *view, invitation uint64) {
@@ -324,5 +326,6 @@ func (o *owner) acceptsOffer(urgent bool) bool {
 	if !o.store.accepting() || !o.mayRun() || o.store.available() != nil {
 		return false
 	}
-	return urgent || o.store.members.view().preferred[o.index] == o.store.self && !time.Now().Before(*o.declineUntil.Load())
+	return urgent ||
+		o.store.members.view().preferred[o.index] == o.store.self && !time.Now().Before(*o.declineUntil.Load())
 }

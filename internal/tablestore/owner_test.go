@@ -56,7 +56,8 @@ func TestJoin(t *testing.T) {
 			}
 		}
 		stats := a.Stats()
-		if s := stats.Shards[b.owned()[1]]; s.Owned || s.Owner != "b" || s.Epoch != 2 || stats.Takeovers != testShards || stats.Forwarded == 0 {
+		s := stats.Shards[b.owned()[1]]
+		if s.Owned || s.Owner != "b" || s.Epoch != 2 || stats.Takeovers != testShards || stats.Forwarded == 0 {
 			c.Errorf("Stats() = %+v, want a handover to b", stats)
 		}
 	})
@@ -241,7 +242,8 @@ func TestDatabaseOutage(t *testing.T) {
 					time.Sleep(3 * DefaultFailureTimeout)
 					c.wantWithin(0, func() { a.wantAddFails(0, quipu.CodeUnavailable) })
 					_, err := a.get(0)
-					if !errors.Is(err, quipu.ErrUnavailable) || !strings.Contains(fmt.Sprint(a.Ready()), "database has been unreachable") {
+					if !errors.Is(err, quipu.ErrUnavailable) ||
+						!strings.Contains(fmt.Sprint(a.Ready()), "database has been unreachable") {
 						c.Errorf("read = %v and Ready() = %v, want an unreachable database", err, a.Ready())
 					}
 					time.Sleep(time.Minute)
@@ -373,7 +375,8 @@ func TestUnclaimedHead(t *testing.T) {
 		a := c.start("a")
 		a.wantAdds(1)
 		time.Sleep(time.Minute)
-		must(c.db.Connect(nil).Acquire(c.Context(), 1, 1, table.Token{1}, must(json.Marshal(rpc.Endpoint{ID: 7, Node: "gone"}))))
+		must(c.db.Connect(nil).Acquire(c.Context(), 1, 1, table.Token{1},
+			must(json.Marshal(rpc.Endpoint{ID: 7, Node: "gone"}))))
 		time.Sleep(2 * settleTime)
 		if epoch := c.epochs()[1]; epoch != 3 {
 			c.Errorf("epoch = %d, want 3", epoch)
@@ -444,7 +447,8 @@ func TestLostWritesStopTheShardOnAllNodes(t *testing.T) {
 						c.Errorf("read through %s = %v, want ErrShardStopped and the name of b", n.self.Node, err)
 					}
 					if slices.Contains(n.owned(), shard) || n.Ready() != nil {
-						c.Errorf("node %s runs %v and Ready() = %v, want a ready node without shard %d", n.self.Node, n.owned(), n.Ready(), shard)
+						c.Errorf("node %s runs %v and Ready() = %v, want a ready node without shard %d",
+							n.self.Node, n.owned(), n.Ready(), shard)
 					}
 					n.wantCount((shard+1)%testShards, 2)
 				}
@@ -464,7 +468,8 @@ func TestLostWritesStopTheShardOnAllNodes(t *testing.T) {
 	}
 }
 
-// TestLostWritesOfAnotherOwner rolls a shard back while its owner restarts. A node that never ran the shard must notice.
+// TestLostWritesOfAnotherOwner rolls a shard back while its owner restarts. A node that never ran
+// the shard must notice.
 func TestLostWritesOfAnotherOwner(t *testing.T) {
 	runCluster(t, func(c *cluster) {
 		owner := c.start("a")
@@ -491,7 +496,8 @@ func TestLostWritesOfAnotherOwner(t *testing.T) {
 	})
 }
 
-// TestLostWritesBehindNewRecords pauses a node until the ring has regained its length, after the given number of takeovers.
+// TestLostWritesBehindNewRecords pauses a node until the ring has regained its length, after the
+// given number of takeovers.
 func TestLostWritesBehindNewRecords(t *testing.T) {
 	for name, test := range map[string]struct {
 		ownShard, rollBack bool
@@ -651,7 +657,9 @@ func TestIdleNodeReadsLittle(t *testing.T) {
 }
 
 func (c *cluster) putHeartbeat(h heartbeat, age time.Duration) {
-	row := table.Heartbeat{Node: h.Node, Process: h.process(), Value: must(json.Marshal(h)), Timestamp: time.Now().Add(-age).UnixMilli()}
+	row := table.Heartbeat{
+		Node: h.Node, Process: h.process(), Value: must(json.Marshal(h)), Timestamp: time.Now().Add(-age).UnixMilli(),
+	}
 	must(0, c.db.Connect(nil).PutHeartbeat(c.Context(), row))
 }
 
@@ -673,7 +681,8 @@ func TestDeadNodesAreRemoved(t *testing.T) {
 		b.wantState("ancient", "")
 
 		for i := range uint64(2 * maxDeadNodes) {
-			c.putHeartbeat(heartbeat{Endpoint: rpc.Endpoint{ID: 1 + i, Node: fmt.Sprint("dead", i)}}, time.Duration(i)*time.Second)
+			c.putHeartbeat(heartbeat{Endpoint: rpc.Endpoint{ID: 1 + i, Node: fmt.Sprint("dead", i)}},
+				time.Duration(i)*time.Second)
 		}
 		time.Sleep(settleTime)
 		if rows := must(c.db.Connect(nil).ReadHeartbeats(c.Context())); len(rows) != 2+maxDeadNodes {
@@ -686,7 +695,9 @@ func TestDeadNodesAreRemoved(t *testing.T) {
 func TestLedgerVersionFollowsOldestNode(t *testing.T) {
 	defer nextrelease.Enable()()
 	runCluster(t, func(c *cluster) {
-		old := heartbeat{Endpoint: rpc.Endpoint{ID: 1, Node: "old"}, LedgerVersion: ledger.MaxVersion - 1, status: status{Stopped: true}}
+		old := heartbeat{
+			Endpoint: rpc.Endpoint{ID: 1, Node: "old"}, LedgerVersion: ledger.MaxVersion - 1, status: status{Stopped: true},
+		}
 		c.putHeartbeat(old, 0)
 		a := c.start("a")
 		a.wantAdds(1)
@@ -733,7 +744,9 @@ func TestCachesShareBudget(t *testing.T) {
 			ops := make([]store.Op, 300)
 			for round := range 12 {
 				for i := range ops {
-					ops[i] = store.Op{Kind: store.OpAdd, Tenant: a.tenantOf(shard), Name: fmt.Sprint(round, "/", i), Value: quipu.Int(1)}
+					ops[i] = store.Op{
+						Kind: store.OpAdd, Tenant: a.tenantOf(shard), Name: fmt.Sprint(round, "/", i), Value: quipu.Int(1),
+					}
 				}
 				must(0, new(a.submit(ops...)).Err())
 				time.Sleep(500 * time.Millisecond)

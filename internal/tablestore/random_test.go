@@ -81,7 +81,8 @@ func (h *counterHistory) end(t *testing.T, delta, lowest, value int64, outcome q
 		h.started -= delta
 	case quipu.Applied:
 		if value < lowest || value > h.started || delta > 0 && h.results[value] {
-			t.Errorf("operation with delta %d returned %d, want a value from %d to %d that no add has returned", delta, value, lowest, h.started)
+			t.Errorf("operation with delta %d returned %d, want a value from %d to %d that no add has returned",
+				delta, value, lowest, h.started)
 		}
 		h.results[value] = h.results[value] || delta > 0
 		h.acknowledged, h.latest = h.acknowledged+delta, max(h.latest, value)
@@ -111,7 +112,8 @@ func (r *randomRun) run() {
 	for shard := range testShards {
 		h := &r.counters[shard]
 		count, err := r.current[shard%len(r.current)].get().get(shard)
-		if err != nil || h.acknowledged == 0 || count < h.acknowledged || count > h.started || shard%2 == 1 && count != h.acknowledged {
+		if err != nil || h.acknowledged == 0 || count < h.acknowledged || count > h.started ||
+			shard%2 == 1 && count != h.acknowledged {
 			r.Errorf("shard %d has the count %d (%v) after %d acknowledged and %d unknown adds",
 				shard, count, err, h.acknowledged, h.started-h.acknowledged)
 		}

@@ -17,7 +17,8 @@ import (
 
 // Nodes and restores must never use a store at the same time. The head of shard 0 is the lock:
 //
-//   - In a new store, its epoch is 0. A starting node and a restore both try to acquire that epoch, and only one succeeds.
+//   - In a new store, its epoch is 0. A starting node and a restore both try to acquire that epoch,
+//     and only one succeeds.
 //   - While its owner is restoreOwner, no node starts. Another restore may take over, and starts from the beginning.
 //   - With any other owner, the store belongs to the nodes forever. A restore sets such an owner in its last step.
 const (
@@ -31,8 +32,9 @@ const (
 )
 
 var (
-	errRestoring = errors.New("a restore of this store is running or was interrupted; wait for it, or run quipu restore again")
-	errNotEmpty  = errors.New("the store is not empty: a node has used it, or a restore has completed; " +
+	errRestoring = errors.New(
+		"a restore of this store is running or was interrupted; wait for it, or run quipu restore again")
+	errNotEmpty = errors.New("the store is not empty: a node has used it, or a restore has completed; " +
 		"create another keyspace or table with quipu store init, and restore before starting any node")
 	errRestoreUnknown = errors.New("the outcome of the restore is unknown")
 )
@@ -131,8 +133,8 @@ func (r *restorer) unusedEpoch(ctx context.Context, shard int) (uint64, error) {
 	return head.Epoch, err
 }
 
-// acquire takes over a shard. It reads the epoch before it confirms the lock, so even a delayed CAS cannot take the shard
-// from a later restore.
+// acquire takes over a shard. It reads the epoch before it confirms the lock, so even a delayed CAS
+// cannot take the shard from a later restore.
 func (r *restorer) acquire(ctx context.Context, shard int) (*ring.Ring, error) {
 	ctx, cancel := context.WithTimeout(ctx, restoreHeadTimeout)
 	defer cancel()
@@ -173,7 +175,8 @@ func (r *restorer) upload(ctx context.Context, shard int, log *ring.Ring, tables
 	resources := lsm.NewResources(1, restoreCacheBytes, restoreCacheBytes)
 	defer resources.Close()
 	s, err := lsm.Open(ctx, lsm.Config{
-		Blobs: r.db, Resources: resources, Shard: shard, Fence: log.Takeover(), Checkpoint: log.Checkpoint(), Discard: true, Logger: r.logger,
+		Blobs: r.db, Resources: resources, Shard: shard, Fence: log.Takeover(),
+		Checkpoint: log.Checkpoint(), Discard: true, Logger: r.logger,
 		Commit: func(ctx context.Context, c ring.Checkpoint) error {
 			log.SetCheckpoint(c)
 			err := log.Sync(ctx)
@@ -197,8 +200,9 @@ func (r *restorer) upload(ctx context.Context, shard int, log *ring.Ring, tables
 	return err
 }
 
-// Verify checks the head, the ring and the blobs of every shard, and returns their reports. It only reads the database, so nodes may
-// be running or stopped. An error says nothing about the data, and comes with the reports of the preceding shards.
+// Verify checks the head, the ring and the blobs of every shard, and returns their reports. It only
+// reads the database, so nodes may be running or stopped. An error says nothing about the data, and
+// comes with the reports of the preceding shards.
 func Verify(ctx context.Context, db table.Table) (reports []lsm.Report, err error) {
 	head, err := readHead(ctx, db, lockShard)
 	if err != nil {

@@ -21,7 +21,8 @@ import (
 const restoreShards = 2
 
 func (c *cluster) restore(ctx context.Context, backup []byte, intercept tabletest.Interceptor) error {
-	_, err := Restore(ctx, c.db.Connect(intercept), bytes.NewReader(backup), backupfile.RestoreOptions{}, slog.New(slog.DiscardHandler))
+	_, err := Restore(ctx, c.db.Connect(intercept), bytes.NewReader(backup),
+		backupfile.RestoreOptions{}, slog.New(slog.DiscardHandler))
 	return err
 }
 
@@ -69,7 +70,8 @@ func (c *cluster) wantRestored(count int64) {
 // tryNode starts a node, gives it time to acquire shards, and stops it.
 func (c *cluster) tryNode(intercept tabletest.Interceptor) (err error) {
 	n := &node{cluster: c}
-	if n.Store, err = Open(c.Context(), Config{Table: c.db.Connect(intercept), Transport: n, Node: "a", Peer: "a:1"}); err == nil {
+	n.Store, err = Open(c.Context(), Config{Table: c.db.Connect(intercept), Transport: n, Node: "a", Peer: "a:1"})
+	if err == nil {
 		time.Sleep(time.Second)
 		n.Close()
 	}
@@ -94,7 +96,9 @@ func TestRestoreWithFaults(t *testing.T) {
 }
 
 // restoreWithFault restores second, and then first if that is still possible. It reports whether the fault occurred.
-func (c *cluster) restoreWithFault(first, second []byte, step int64, fault tabletest.Fault, crashes bool) (reached bool) {
+func (c *cluster) restoreWithFault(
+	first, second []byte, step int64, fault tabletest.Fault, crashes bool,
+) (reached bool) {
 	c.newDatabase(restoreShards)
 	ctx, crash := context.WithCancel(c.Context())
 	defer crash()
@@ -148,7 +152,8 @@ func TestRestoreRaces(t *testing.T) {
 					c.Fatalf("%v at call %d: got %v and %v, want one success and no corruption", pair, step, pausedErr, otherErr)
 				case otherErr == nil && other != 0:
 					c.wantRestored(other)
-				case pausedErr == nil, errors.Is(pausedErr, errRestoreUnknown): // a node took over before the last step was confirmed
+				case pausedErr == nil, errors.Is(pausedErr, errRestoreUnknown):
+					// A node took over before the last step was confirmed.
 					c.wantRestored(paused)
 				default:
 					c.wantRestored(0)
@@ -171,7 +176,8 @@ func TestRestoreAfterNodeStart(t *testing.T) {
 	})
 }
 
-// TestRestoreWithLateTakeover lets a second restore read the lock just before the first completes, and acquire it afterwards.
+// TestRestoreWithLateTakeover lets a second restore read the lock just before the first completes,
+// and acquire it afterwards.
 func TestRestoreWithLateTakeover(t *testing.T) {
 	runCluster(t, func(c *cluster) {
 		first, second := c.twoBackups()

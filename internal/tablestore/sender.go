@@ -130,9 +130,9 @@ func (s *sender) begin(ctx context.Context) error {
 	return nil
 }
 
-// call sends a request to the shard's current owner, and repeats that until it gets a response, ctx is done, the
-// store is unavailable or the shard is stopped. After an error, mayBeApplied reports whether any attempt may have had or
-// still have an effect.
+// call sends a request to the shard's current owner, and repeats that until it gets a response, ctx
+// is done, the store is unavailable or the shard is stopped. After an error, mayBeApplied reports
+// whether any attempt may have had or still have an effect.
 func (s *sender) call(ctx context.Context, request []byte) (body []byte, mayBeApplied bool, err error) {
 	for delay := minRetryDelay; ; {
 		if err := s.store.available(); err != nil {
@@ -222,7 +222,9 @@ func (s *sender) query(ctx context.Context, request []byte) ([]byte, error) {
 }
 
 func tooLarge(unit string, n, limit int) error {
-	return &quipu.Error{Code: quipu.CodeTooLarge, Message: fmt.Sprintf("the read has %d %s: the limit is %d", n, unit, limit)}
+	return &quipu.Error{
+		Code: quipu.CodeTooLarge, Message: fmt.Sprintf("the read has %d %s: the limit is %d", n, unit, limit),
+	}
 }
 
 func queryGob[Response any](ctx context.Context, s *sender, kind op, arguments any) (response Response, err error) {

@@ -102,7 +102,9 @@ func TestOutcomeAfterGivingUp(t *testing.T) {
 		count int64
 	}{
 		{"not sent", func(*node, func() []byte) ([]byte, error) { return nil, peer.ErrNotSent }, quipu.CodeUnavailable, 1},
-		{"not owner", func(*node, func() []byte) ([]byte, error) { return errorResponse(shard.ErrNotOwner), nil }, quipu.CodeUnavailable, 1},
+		{"not owner", func(*node, func() []byte) ([]byte, error) {
+			return errorResponse(shard.ErrNotOwner), nil
+		}, quipu.CodeUnavailable, 1},
 		{"response lost", func(_ *node, deliver func() []byte) ([]byte, error) {
 			deliver()
 			return nil, peer.ErrNoResponse
@@ -171,7 +173,9 @@ func (c *cluster) startIdlePair() (a, b *node) {
 // TestBatchIsNotRenumbered ends the incarnation between a batch's commit and its resend. The shard reports a
 // duplicate without results at first, and that the batch is fenced once it has forgotten the incarnation.
 func TestBatchIsNotRenumbered(t *testing.T) {
-	for delay, want := range map[time.Duration]store.ApplyStatus{0: store.Duplicate, 2 * shard.IncarnationTimeout: store.Fenced} {
+	for delay, want := range map[time.Duration]store.ApplyStatus{
+		0: store.Duplicate, 2 * shard.IncarnationTimeout: store.Fenced,
+	} {
 		runCluster(t, func(c *cluster) {
 			a, b := c.startIdlePair()
 			end := time.Now().Add(delay)
@@ -285,7 +289,8 @@ func TestInvalidBatchesAreRejected(t *testing.T) {
 		if n := a.Stats().Forwarded - before; n != 0 {
 			c.Errorf("%d invalid requests were sent", n)
 		}
-		if err := a.Shards()[i].Read(c.Context(), []store.Op{a.addOp(i)}, make([]store.Result, 1)); !errors.Is(err, quipu.ErrInvalid) {
+		err := a.Shards()[i].Read(c.Context(), []store.Op{a.addOp(i)}, make([]store.Result, 1))
+		if !errors.Is(err, quipu.ErrInvalid) {
 			c.Errorf("Read of an add = %v, want ErrInvalid", err)
 		}
 		a.wantAdd(i, 2)
@@ -313,7 +318,8 @@ func TestOverPeerTransport(t *testing.T) {
 		peers := must(peer.Listen(t.Context(), peer.Config{Listen: "127.0.0.1:0"}))
 		t.Cleanup(func() { peers.Close() })
 		s := must(Open(t.Context(), Config{
-			Table: db.Connect(nil), Transport: rpc.New(peers), Node: name, Peer: peers.Addr(), FailureTimeout: time.Hour, Deadline: time.Minute,
+			Table: db.Connect(nil), Transport: rpc.New(peers), Node: name, Peer: peers.Addr(),
+			FailureTimeout: time.Hour, Deadline: time.Minute,
 		}))
 		t.Cleanup(func() { s.Close() })
 		return s
@@ -334,10 +340,12 @@ func TestOverPeerTransport(t *testing.T) {
 		ops[i] = store.Op{Kind: store.OpGet, Tenant: "t", Name: fmt.Sprintf("%0420d", i)}
 	}
 	ops[len(ops)-1].Name = name
-	if err := remote.Read(ctx, ops, results); err != nil || results[0].Existed || results[len(ops)-1].Value != quipu.Int(5) {
+	err := remote.Read(ctx, ops, results)
+	if err != nil || results[0].Existed || results[len(ops)-1].Value != quipu.Int(5) {
 		t.Errorf("Read of 4 MiB = %v, with the last result %+v", err, results[len(ops)-1])
 	}
-	if page := must(remote.List(ctx, store.ListRequest{Tenant: "t", Limit: 10})); len(page.Entries) != 1 || page.Entries[0].Name != name {
+	page := must(remote.List(ctx, store.ListRequest{Tenant: "t", Limit: 10}))
+	if len(page.Entries) != 1 || page.Entries[0].Name != name {
 		t.Errorf("List = %+v, want one name", page)
 	}
 	for tenant, want := range map[string]string{"t": name, "empty": ""} {
@@ -361,7 +369,8 @@ func TestOverPeerTransport(t *testing.T) {
 
 func FuzzRequest(f *testing.F) {
 	s := must(Open(f.Context(), Config{
-		Table: tabletest.NewMemory(table.Layout{Shards: 1}).Connect(nil), Transport: &node{cluster: new(cluster)}, Node: "a", Peer: "a:1",
+		Table:     tabletest.NewMemory(table.Layout{Shards: 1}).Connect(nil),
+		Transport: &node{cluster: new(cluster)}, Node: "a", Peer: "a:1",
 		Deadline: time.Minute,
 	}))
 	f.Cleanup(func() { s.Close() })
@@ -410,12 +419,15 @@ func TestSlowCommits(t *testing.T) {
 func TestFractionsAndHiddenNamesAreForwarded(t *testing.T) {
 	runForwarding(t, func(c *cluster, a, _ *node, i int) {
 		tenant, value := a.tenantOf(i), quipu.NewDecimal(-2, 1)
-		for target, name := range map[store.ListTarget]string{store.ListNames: "n", store.ListHiddenNames: naming.HiddenPrefix + "n"} {
+		for target, name := range map[store.ListTarget]string{
+			store.ListNames: "n", store.ListHiddenNames: naming.HiddenPrefix + "n",
+		} {
 			set := store.Op{Kind: store.OpSet, Tenant: tenant, Name: name, Value: value}
 			if r := a.submit(set); r.Code != quipu.CodeOK || r.Value != value {
 				c.Errorf("set %q = %+v, want %v", name, r, value)
 			}
-			if r := a.submit(store.Op{Kind: store.OpAdd, Tenant: tenant, Name: name, IntegerOnly: true}); r.Code != quipu.CodeNotInteger {
+			r := a.submit(store.Op{Kind: store.OpAdd, Tenant: tenant, Name: name, IntegerOnly: true})
+			if r.Code != quipu.CodeNotInteger {
 				c.Errorf("integer add to %q = %v, want not-integer", name, r.Code)
 			}
 			results := make([]store.Result, 1)
@@ -431,12 +443,14 @@ func TestFractionsAndHiddenNamesAreForwarded(t *testing.T) {
 	})
 }
 
-// TestVersionGate checks that a shard gets no operation of the next release until its version has been raised, and that other
-// operations succeed meanwhile.
+// TestVersionGate checks that a shard gets no operation of the next release until its version has
+// been raised, and that other operations succeed meanwhile.
 func TestVersionGate(t *testing.T) {
 	defer nextrelease.Enable()()
 	runCluster(t, func(c *cluster) {
-		old := heartbeat{Endpoint: rpc.Endpoint{ID: 1, Node: "old"}, LedgerVersion: ledger.MaxVersion - 1, status: status{Stopped: true}}
+		old := heartbeat{
+			Endpoint: rpc.Endpoint{ID: 1, Node: "old"}, LedgerVersion: ledger.MaxVersion - 1, status: status{Stopped: true},
+		}
 		c.putHeartbeat(old, 0)
 		a, _ := c.start("a"), c.start("b")
 		time.Sleep(settleTime)
@@ -449,7 +463,8 @@ func TestVersionGate(t *testing.T) {
 				p.Do(c.Context(), []store.Op{field}, nil, results[:1])
 				p.Do(c.Context(), []store.Op{a.addOp(i)}, nil, results[1:])
 				if results[0].Code != want || results[1].Code != quipu.CodeOK {
-					c.Errorf("adds to a field and a counter in shard %d = %v, %v; want %v, ok", i, results[0].Code, results[1].Code, want)
+					c.Errorf("adds to a field and a counter in shard %d = %v, %v; want %v, ok",
+						i, results[0].Code, results[1].Code, want)
 				}
 				p.Close()
 			}

@@ -159,7 +159,9 @@ func (m *meteredTable) ReadSlots(ctx context.Context, shard, from, to int) (_ []
 	return m.Table.ReadSlots(ctx, shard, from, to)
 }
 
-func (m *meteredTable) Acquire(ctx context.Context, shard int, epoch uint64, token table.Token, owner []byte) (_ bool, err error) {
+func (m *meteredTable) Acquire(
+	ctx context.Context, shard int, epoch uint64, token table.Token, owner []byte,
+) (_ bool, err error) {
 	defer m.record("acquire", time.Now(), &err)
 	return m.Table.Acquire(ctx, shard, epoch, token, owner)
 }

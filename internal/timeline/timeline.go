@@ -1,8 +1,8 @@
 // Package timeline tells whether two logs have the same entry at an index, even after the entries have been deleted.
 //
-// A log that is restored from a disk snapshot soon regains its length, so the length does not show that it lost entries.
-// However, another writer appends the new entries. A timeline records where each writer began, like the leader epoch
-// file of Kafka (KIP-101) and the timeline history of PostgreSQL.
+// A log that is restored from a disk snapshot soon regains its length, so the length does not show
+// that it lost entries. However, another writer appends the new entries. A timeline records where each
+// writer began, like the leader epoch file of Kafka (KIP-101) and the timeline history of PostgreSQL.
 package timeline
 
 import (

@@ -21,7 +21,8 @@ func TestAt(t *testing.T) {
 func TestEncoding(t *testing.T) {
 	for _, want := range []Timeline{nil, {{0, 1 << 63}, {5, 2}}} {
 		data := want.Encode(nil)
-		if got, rest, err := Decode(append(data, "rest"...)); !slices.Equal(got, want) || string(rest) != "rest" || err != nil {
+		got, rest, err := Decode(append(data, "rest"...))
+		if !slices.Equal(got, want) || string(rest) != "rest" || err != nil {
 			t.Errorf("Decode = %v, %q, %v; want %v and the rest", got, rest, err, want)
 		}
 		for n := range data {

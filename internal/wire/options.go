@@ -12,7 +12,8 @@ type Expiry struct {
 	Mode       NonEmpty `json:"expiry,omitempty" enum:"set,keep,ifNone,remove" doc:"TTL update. Default: 'set' with a time, else 'keep'."`
 }
 
-// Apply validates the expiry options and copies them to o. The mode defaults to "set" if ttlMs or expireAtMs is present.
+// Apply validates the expiry options and copies them to o. The mode defaults to "set" if ttlMs or
+// expireAtMs is present.
 func (x Expiry) Apply(o *store.Options) error {
 	field, ms := "ttlMs", x.TTLMs
 	if x.ExpireAtMs != nil {

@@ -1,7 +1,8 @@
-// Package wire holds the JSON types of the HTTP API that the server shares with the client and the tools. The types that
-// the client's users see are in package client, and the server uses those too.
+// Package wire holds the JSON types of the HTTP API that the server shares with the client and the
+// tools. The types that the client's users see are in package client, and the server uses those too.
 //
-// The tags doc, enum and others describe a field in /openapi.json. Pointer fields distinguish an omitted value from zero.
+// The tags doc, enum and others describe a field in /openapi.json. Pointer fields distinguish an
+// omitted value from zero.
 package wire
 
 import (

@@ -34,7 +34,9 @@ func main() {
 
 func factories() (f otelcol.Factories, err error) {
 	// The Collector logs, but records no metrics or traces of its own.
-	f.Telemetry = telemetry.NewFactory(func() component.Config { return &struct{}{} }, telemetry.WithCreateLogger(newLogger))
+	f.Telemetry = telemetry.NewFactory(func() component.Config {
+		return &struct{}{}
+	}, telemetry.WithCreateLogger(newLogger))
 	if f.Receivers, err = otelcol.MakeFactoryMap(otlpreceiver.NewFactory()); err != nil {
 		return f, err
 	}
@@ -42,7 +44,9 @@ func factories() (f otelcol.Factories, err error) {
 	return f, err
 }
 
-func newLogger(context.Context, telemetry.LoggerSettings, component.Config) (*zap.Logger, component.ShutdownFunc, error) {
+func newLogger(
+	context.Context, telemetry.LoggerSettings, component.Config,
+) (*zap.Logger, component.ShutdownFunc, error) {
 	logger, err := zap.NewProduction()
 	return logger, nil, err
 }

@@ -11,7 +11,8 @@ import (
 
 // addPipeline adds the components of the recipes in docs/guides/metrics.md.
 func addPipeline(f *otelcol.Factories) (err error) {
-	if f.Receivers, err = otelcol.MakeFactoryMap(prometheusreceiver.NewFactory(), statsdreceiver.NewFactory()); err != nil {
+	f.Receivers, err = otelcol.MakeFactoryMap(prometheusreceiver.NewFactory(), statsdreceiver.NewFactory())
+	if err != nil {
 		return err
 	}
 	f.Exporters, err = otelcol.MakeFactoryMap(otlphttpexporter.NewFactory())

@@ -65,7 +65,9 @@ func (b *Build) Start(o Options) *Cluster {
 	for i, peer := range peers {
 		n := &Node{Target: c.Target, Name: fmt.Sprint("n", i+1), hasPeers: len(peers) > 1}
 		n.HTTP, n.RESP, n.DataDir = Addr(), Addr(), filepath.Join(c.dir, n.Name)
-		n.args = append([]string{b.Binary, "serve", "--data", n.DataDir, "--node", n.Name, "--http", n.HTTP, "--resp", n.RESP}, flags...)
+		n.args = append([]string{
+			b.Binary, "serve", "--data", n.DataDir, "--node", n.Name, "--http", n.HTTP, "--resp", n.RESP,
+		}, flags...)
 		if n.hasPeers {
 			n.args = append(n.args, "--peer", peer)
 		}
@@ -95,7 +97,8 @@ func (c *Cluster) secure(o Options) (flags []string) {
 	if o.Tokens {
 		file := filepath.Join(c.dir, "tokens.json")
 		create := func(permission, tenants string) string {
-			return strings.TrimSpace(Run(c.build.Binary, "token", "create", permission, "--auth-file", file, "--permission", permission, tenants))
+			return strings.TrimSpace(Run(c.build.Binary, "token", "create", permission,
+				"--auth-file", file, "--permission", permission, tenants))
 		}
 		c.Token, c.adminToken = create("write", "--tenant=default"), create("admin", "--all-tenants")
 		flags = append(flags, "--auth-file", file)
@@ -187,7 +190,8 @@ func (c *Cluster) Measure(run func() Result) Metrics {
 		for *profileFlag != "" && !done.Load() {
 			profile := Must(c.admin().Do(http.MethodGet, "/debug/pprof/profile?seconds=1", nil))
 			Check(os.MkdirAll(*profileFlag, 0o755))
-			Check(os.WriteFile(filepath.Join(*profileFlag, fmt.Sprintf("%s-%d.pprof", c.build.label, profiles.Add(1))), profile, 0o644))
+			Check(os.WriteFile(filepath.Join(*profileFlag, fmt.Sprintf("%s-%d.pprof", c.build.label, profiles.Add(1))),
+				profile, 0o644))
 		}
 	})
 	return Measure(c, run)
@@ -201,7 +205,9 @@ func (c *Cluster) StartHAProxy() (_ Target, stop func()) {
 	for _, n := range c.Nodes {
 		nodes = append(nodes, n.Name+"="+n.HTTP+":"+Port(n.RESP))
 	}
-	generate := []string{c.build.Binary, "balancer", "haproxy", "--http", t.HTTP, "--resp", t.RESP, "--nodes", strings.Join(nodes, ",")}
+	generate := []string{
+		c.build.Binary, "balancer", "haproxy", "--http", t.HTTP, "--resp", t.RESP, "--nodes", strings.Join(nodes, ","),
+	}
 	generate = append(generate, "--cluster", c.Membership().Cluster)
 	if c.Cert != nil {
 		generate = append(generate, "--tls-cert", c.Cert.File, "--tls-key", c.Cert.KeyFile, "--tls-ca", c.Cert.File)

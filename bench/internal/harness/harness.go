@@ -26,12 +26,13 @@ import (
 
 var (
 	quipuFlag    = flag.String("quipu", "", "quipu `binary` (default bin/quipu)")
-	baselineFlag = flag.String("baseline", "", "another quipu `binary` to compare with; omits the cases for other products")
-	runFlag      = flag.String("run", "", "run only the cases whose names match this `regexp`")
-	roundsFlag   = flag.Int("rounds", 0, "number of rounds (default: depends on the scenario)")
-	scaleFlag    = flag.Float64("scale", 1, "factor for sizes and durations; 0.01 checks quickly that a scenario works")
-	recordFlag   = flag.Bool("record", false, "save the results of each scenario in "+ResultsDir)
-	profileFlag  = flag.String("profile", "", "`directory` for CPU profiles of the first node, one per second of load")
+	baselineFlag = flag.String("baseline", "",
+		"another quipu `binary` to compare with; omits the cases for other products")
+	runFlag     = flag.String("run", "", "run only the cases whose names match this `regexp`")
+	roundsFlag  = flag.Int("rounds", 0, "number of rounds (default: depends on the scenario)")
+	scaleFlag   = flag.Float64("scale", 1, "factor for sizes and durations; 0.01 checks quickly that a scenario works")
+	recordFlag  = flag.Bool("record", false, "save the results of each scenario in "+ResultsDir)
+	profileFlag = flag.String("profile", "", "`directory` for CPU profiles of the first node, one per second of load")
 )
 
 // ResultsDir holds the recorded results, with one file per scenario. It is relative to the repository's root.
@@ -185,7 +186,9 @@ func (s Scenario) builds(filter *regexp.Regexp) []*Build {
 	}
 	for _, b := range builds {
 		s.Define(b)
-		b.Cases = slices.DeleteFunc(b.Cases, func(c *Case) bool { return c.isReference && len(builds) > 1 || !filter.MatchString(c.Name) })
+		b.Cases = slices.DeleteFunc(b.Cases, func(c *Case) bool {
+			return c.isReference && len(builds) > 1 || !filter.MatchString(c.Name)
+		})
 	}
 	return builds
 }
@@ -203,7 +206,8 @@ func (s Scenario) run(filter *regexp.Regexp) {
 	createWorkDir()
 	out := io.MultiWriter(os.Stdout, &record)
 	start := time.Now()
-	fmt.Fprintf(out, "goos: %s\ngoarch: %s\ncpus: %d\ndate: %s\n", runtime.GOOS, runtime.GOARCH, runtime.NumCPU(), start.Format(time.DateOnly))
+	fmt.Fprintf(out, "goos: %s\ngoarch: %s\ncpus: %d\ndate: %s\n",
+		runtime.GOOS, runtime.GOARCH, runtime.NumCPU(), start.Format(time.DateOnly))
 	fmt.Fprintf(out, "version: %s\nscale: %v\n", strings.TrimSpace(Run(builds[0].Binary, "--version")), *scaleFlag)
 
 	first, rounds := 0, s.Rounds

@@ -48,7 +48,9 @@ func (t Target) TLS() *tls.Config {
 // Redis returns a client that never retries, for setup and verification. If tenant is empty, it selects none.
 // The caller must close the client.
 func (t Target) Redis(tenant string) *redis.Client {
-	options := &redis.Options{Addr: t.RESP, Password: t.Token, TLSConfig: t.TLS(), MaxRetries: -1, ReadTimeout: time.Minute}
+	options := &redis.Options{
+		Addr: t.RESP, Password: t.Token, TLSConfig: t.TLS(), MaxRetries: -1, ReadTimeout: time.Minute,
+	}
 	if tenant != "" {
 		options.OnConnect = func(ctx context.Context, c *redis.Conn) error { return c.Do(ctx, "SELECT", tenant).Err() }
 	}

@@ -63,7 +63,9 @@ func (w Writes) RESP(int) Client {
 // Pipelines returns a client of the Redis protocol. queue adds the command for one write, whose reply is an integer.
 func (w Writes) Pipelines(queue func(conn *loadgen.RESPConn, key string)) Client {
 	ctx := context.Background()
-	config := &loadgen.Config{RESPAddr: w.Target.RESP, RESPTLS: w.Target.TLS(), Token: w.Target.Token, Tenant: w.Tenant.Name}
+	config := &loadgen.Config{
+		RESPAddr: w.Target.RESP, RESPTLS: w.Target.TLS(), Token: w.Target.Token, Tenant: w.Tenant.Name,
+	}
 	conn := Must(loadgen.DialRESP(ctx, config))
 	return w.Client(conn.Close, func(names []int) (applied, rejected int, err error) {
 		for _, name := range names {

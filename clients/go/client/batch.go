@@ -24,19 +24,20 @@ func (c *Client) Do(ctx context.Context, op Op) (Result, error) {
 // Batch runs up to [MaxBatchOps] operations. They succeed or fail independently, unless one is malformed, which
 // fails them all. A retried operation can take effect after later ones, so use [Client.Atomic] if the order matters.
 //
-// A retry gets the original results of writes, but reads the current values. A batch that reads a name and then writes it
-// therefore fails with [quipu.ErrInvalid], unless the read has a precondition. The write's result has the previous value.
+// A retry gets the original results of writes, but reads the current values. A batch that reads a
+// name and then writes it therefore fails with [quipu.ErrInvalid], unless the read has a
+// precondition. The write's result has the previous value.
 //
-// Batch always returns one result for each operation. It also returns an error if any of them failed: a [*BatchError] if
-// others were or may have been applied.
+// Batch always returns one result for each operation. It also returns an error if any of them
+// failed: a [*BatchError] if others were or may have been applied.
 func (c *Client) Batch(ctx context.Context, ops []Op) ([]Result, error) {
 	return c.batch(ctx, ops, false)
 }
 
-// Atomic is like [Client.Batch], but applies either all operations or none. If an operation is rejected, Atomic returns its
-// error, and the others have [quipu.ErrAborted]. If any write has an explicit request ID, all writes must have one, and
-// writes to the same name need different ones. With a table store, the operations must be in one tenant
-// ([quipu.ErrUnsupported]) and fit in 512 KiB ([quipu.ErrTooLarge]).
+// Atomic is like [Client.Batch], but applies either all operations or none. If an operation is rejected,
+// Atomic returns its error, and the others have [quipu.ErrAborted]. If any write has an explicit request
+// ID, all writes must have one, and writes to the same name need different ones. With a table store, the
+// operations must be in one tenant ([quipu.ErrUnsupported]) and fit in 512 KiB ([quipu.ErrTooLarge]).
 func (c *Client) Atomic(ctx context.Context, ops []Op) ([]Result, error) {
 	return c.batch(ctx, ops, true)
 }
@@ -106,8 +107,9 @@ func (c *Client) newBatch(ops []Op, results []Result, atomic bool) (*transport.B
 	return b, nil
 }
 
-// checkReads rejects a read of a name that a later operation writes. A retry replays writes but runs reads again, so a get
-// before a reset would return 0, and the count would be lost. A read with a precondition is allowed as a guard.
+// checkReads rejects a read of a name that a later operation writes. A retry replays writes but
+// runs reads again, so a get before a reset would return 0, and the count would be lost. A read
+// with a precondition is allowed as a guard.
 func (c *Client) checkReads(ops []Op) error {
 	type key struct{ tenant, name string }
 	read := make(map[key]bool)
@@ -115,7 +117,8 @@ func (c *Client) checkReads(ops []Op) error {
 		k := key{cmp.Or(op.Tenant, c.tenant), op.Name}
 		switch {
 		case op.Kind.isWrite() && read[k]:
-			return quipu.Invalid("ops", "read %q before they write it, which a retry cannot repeat: use the write's Result.Old", op.Name)
+			return quipu.Invalid("ops", "read %q before they write it, which a retry cannot repeat: use the write's Result.Old",
+				op.Name)
 		case !op.Kind.isWrite() && !hasPrecondition(op):
 			read[k] = true
 		}

@@ -123,8 +123,8 @@ func (c *Client) WithStale(maxAge time.Duration) *Client {
 // CloseIdle closes the connections that are not in use.
 func (c *Client) CloseIdle() { c.transport.CloseIdle() }
 
-// DeleteTenant deletes all data of the client's tenant, including its usage history and quotas. The request ID keeps a retry
-// from deleting data written after the first attempt.
+// DeleteTenant deletes all data of the client's tenant, including its usage history and quotas. The
+// request ID keeps a retry from deleting data written after the first attempt.
 func (c *Client) DeleteTenant(ctx context.Context, options ...Option) error {
 	id, err := c.writeID(options)
 	if err != nil {

@@ -258,7 +258,9 @@ func TestInvalidUTF8(t *testing.T) {
 	for _, op := range []client.Op{{Tenant: bad}, {Name: bad}, {Member: bad}, {ID: bad}} {
 		expectInvalid(c.Do(ctx, op))
 	}
-	for _, e := range []quipu.Event{{ID: bad}, {Name: bad}, {Subject: bad}, {Item: bad}, {Labels: map[string]string{"a": bad}}} {
+	for _, e := range []quipu.Event{
+		{ID: bad}, {Name: bad}, {Subject: bad}, {Item: bad}, {Labels: map[string]string{"a": bad}},
+	} {
 		expectInvalid(c.SendEvents(ctx, e))
 	}
 	expectInvalid(c.Consume(ctx, []quipu.Quota{{Name: bad}}, one))

@@ -14,7 +14,9 @@ func (c *Client) Add(ctx context.Context, name string, delta int64, options ...O
 }
 
 // AddDecimal is like [Client.Add] for any counter.
-func (c *Client) AddDecimal(ctx context.Context, name string, delta quipu.Decimal, options ...Option) (quipu.Decimal, error) {
+func (c *Client) AddDecimal(
+	ctx context.Context, name string, delta quipu.Decimal, options ...Option,
+) (quipu.Decimal, error) {
 	r, err := c.write(ctx, Op{Kind: KindAdd, Name: name, Value: delta}, options)
 	return r.Value, err
 }

@@ -9,13 +9,15 @@ import (
 	"github.com/quipudb/quipu/clients/go/transport"
 )
 
-// ErrNoServer is wrapped by the error of a call that could not connect to a server. That includes a failed TLS handshake.
+// ErrNoServer is wrapped by the error of a call that could not connect to a server. That includes a
+// failed TLS handshake.
 var ErrNoServer = transport.ErrNoServer
 
 // BatchError reports that a call with several operations or events failed, although some of its writes were or may have
 // been applied. Repeat the call only with the same IDs, which are in its results.
 //
-// It matches [quipu.ErrUnknown] if any outcome is unknown. It matches no rejection, because none describes the whole call.
+// It matches [quipu.ErrUnknown] if any outcome is unknown. It matches no rejection, because none
+// describes the whole call.
 type BatchError struct {
 	// Errs has one element for each operation or event. It is nil for those that succeeded.
 	Errs []error
@@ -36,7 +38,8 @@ func (e *BatchError) Error() string {
 	return fmt.Sprintf("%d of %d failed: %v", failed, len(e.Errs), cause)
 }
 
-// Unwrap returns [quipu.ErrUnknown] or nil. It returns no [*quipu.UnknownError], whose ID would be that of only one write.
+// Unwrap returns [quipu.ErrUnknown] or nil. It returns no [*quipu.UnknownError], whose ID would be
+// that of only one write.
 func (e *BatchError) Unwrap() error {
 	if errors.Is(primaryError(e.Errs), quipu.ErrUnknown) {
 		return quipu.ErrUnknown

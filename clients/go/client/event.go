@@ -23,8 +23,8 @@ type EventResult struct {
 // EventError reports that a server rejected an event, so the call did not count it.
 type EventError struct {
 	ID string
-	// Reason is "conflict" if the ID belongs to an event with different content. The other reasons are "too-old", "too-new",
-	// "closed", "erased", "wrong-kind", "overflow" and "too-many-names".
+	// Reason is "conflict" if the ID belongs to an event with different content. The other reasons are
+	// "too-old", "too-new", "closed", "erased", "wrong-kind", "overflow" and "too-many-names".
 	Reason string
 	Detail string
 }
@@ -33,8 +33,8 @@ func (e *EventError) Error() string {
 	return fmt.Sprintf("event %q was rejected (%s): %s", e.ID, e.Reason, e.Detail)
 }
 
-// SendEvents counts up to [MaxBatchOps] events, each at most once. If any event is malformed, none is counted and the error
-// matches [quipu.ErrInvalid].
+// SendEvents counts up to [MaxBatchOps] events, each at most once. If any event is malformed, none
+// is counted and the error matches [quipu.ErrInvalid].
 //
 // It always returns one result for each event. It also returns an error unless all were counted: an [*EventError] for a
 // rejection, or a [*BatchError] if other events were or may have been counted.

@@ -12,7 +12,8 @@ import (
 	"github.com/quipudb/quipu/clients/go/quipu"
 )
 
-// The examples need a server, so go test only compiles them. TestGoLibrary in e2e runs them, and checks what they print.
+// The examples need a server, so go test only compiles them. TestGoLibrary in e2e runs them, and
+// checks what they print.
 
 func Example() {
 	c, err := client.New(client.Config{Servers: []string{"127.0.0.1:8080"}, Tenant: "shop"})

@@ -8,8 +8,9 @@ import (
 	"github.com/quipudb/quipu/clients/go/quipu"
 )
 
-// NewID returns a new request ID, which is a UUIDv7 (RFC 9562). Save it to retry a write across several calls, for example
-// after the application restarts. Servers reject it once it is older than their retention period, by default 24 hours.
+// NewID returns a new request ID, which is a UUIDv7 (RFC 9562). Save it to retry a write across
+// several calls, for example after the application restarts. Servers reject it once it is older
+// than their retention period, by default 24 hours.
 func (c *Client) NewID() string {
 	var b [16]byte
 	binary.BigEndian.PutUint64(b[:], uint64(c.now().UnixMilli())<<16)

@@ -36,8 +36,8 @@ func (k Kind) isWrite() bool {
 	return k != KindGet && k != KindCount && k != KindHasItem && k != KindGetField
 }
 
-// ExpiryMode selects how an operation changes a name's expiry. By default, the expiry is set if the operation has a time,
-// and is otherwise kept.
+// ExpiryMode selects how an operation changes a name's expiry. By default, the expiry is set if the
+// operation has a time, and is otherwise kept.
 type ExpiryMode string
 
 // The modes other than the default.
@@ -58,9 +58,9 @@ type Op struct {
 	// Value is the amount to add, or the value to set.
 	Value quipu.Decimal
 
-	// ID is the request ID of a write: 1 to 128 visible ASCII characters. If it is empty, the client generates one. Writes
-	// with the same ID and name take effect once within the servers' retention period, by default 24 hours. If they differ,
-	// the later one fails with [quipu.ErrIDReused].
+	// ID is the request ID of a write: 1 to 128 visible ASCII characters. If it is empty, the client
+	// generates one. Writes with the same ID and name take effect once within the servers' retention
+	// period, by default 24 hours. If they differ, the later one fails with [quipu.ErrIDReused].
 	ID string
 
 	// IntegerOnly makes an add, reset or delete fail with [quipu.ErrNotInteger] if the value has a fraction.
@@ -156,7 +156,8 @@ type Result struct {
 	// Replayed is true if the write had already been applied with this ID. The other fields then hold the original result.
 	Replayed bool `json:"replayed"`
 
-	// Value is the value of the counter or field, or the number of members, after the operation. Old is the same before it.
+	// Value is the value of the counter or field, or the number of members, after the operation. Old
+	// is the same before it.
 	Value quipu.Decimal `json:"value"`
 	Old   quipu.Decimal `json:"old"`
 	// Applied is the amount that an add has added. It differs from Op.Value if the add saturated.

@@ -104,7 +104,8 @@ func TestMixedOutcomes(t *testing.T) {
 		if inPart && errors.As(err, new(*quipu.UnknownError)) {
 			t.Errorf("%v offers one ID for several writes", err)
 		}
-		if (err != nil) != failed || errors.Is(err, quipu.ErrUnknown) != unknown || errors.As(err, new(*client.BatchError)) != inPart {
+		if (err != nil) != failed || errors.Is(err, quipu.ErrUnknown) != unknown ||
+			errors.As(err, new(*client.BatchError)) != inPart {
 			t.Errorf("ids=%v, %s: got the error %#v for the results %v", row.ids, row.responses, err, got)
 		}
 		if want := strings.Fields(row.want); !slices.Equal(got, want) || int(attempts.Load()) != len(responses) {

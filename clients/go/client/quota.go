@@ -147,18 +147,21 @@ func (c *Client) Reserve(
 // Settle ends a reservation, and counts the real amount in the periods in which it was made. The amount may exceed the
 // estimate and the limits, and the reservation may have expired. The amount 0 cancels it.
 //
-// The listed quotas get their own amounts, and all others get amount. Unless it is 0, those others must have reserved equal
-// amounts, or the error matches [quipu.ErrInvalid].
+// The listed quotas get their own amounts, and all others get amount. Unless it is 0, those others
+// must have reserved equal amounts, or the error matches [quipu.ErrInvalid].
 //
-// A retry changes nothing. If the reservation was settled with another amount, Settle returns it together with an error that
-// matches [quipu.ErrReservationClosed]. For an unknown or forgotten id, the error matches [quipu.ErrNoReservation].
-func (c *Client) Settle(ctx context.Context, id string, amount quipu.Decimal, quotas ...quipu.QuotaAmount) (quipu.Reservation, error) {
+// A retry changes nothing. If the reservation was settled with another amount, Settle returns it
+// together with an error that matches [quipu.ErrReservationClosed]. For an unknown or forgotten id,
+// the error matches [quipu.ErrNoReservation].
+func (c *Client) Settle(
+	ctx context.Context, id string, amount quipu.Decimal, quotas ...quipu.QuotaAmount,
+) (quipu.Reservation, error) {
 	r, err := c.writeQuotas(ctx, quotaRequest{Settle: &settlement{quotas, amount}}, WithID(id))
 	return r.Reservation, err
 }
 
-// SetQuotaUsage sets the usage of a quota's current period, and leaves its reservations open. It needs an admin token. Unless
-// [Client.Quotas] lists the quota, the error matches [quipu.ErrNoQuota].
+// SetQuotaUsage sets the usage of a quota's current period, and leaves its reservations open. It
+// needs an admin token. Unless [Client.Quotas] lists the quota, the error matches [quipu.ErrNoQuota].
 //
 // If ifUsed is not nil and the usage has another value, nothing changes and the error matches [quipu.ErrPrecondition].
 func (c *Client) SetQuotaUsage(
@@ -173,8 +176,8 @@ func (c *Client) SetQuotaUsage(
 	return status, err
 }
 
-// DeleteQuota deletes a quota with its usage, and reports whether it existed. It needs an admin token. While the quota has an
-// open reservation, the error matches [quipu.ErrReservationOpen].
+// DeleteQuota deletes a quota with its usage, and reports whether it existed. It needs an admin
+// token. While the quota has an open reservation, the error matches [quipu.ErrReservationOpen].
 func (c *Client) DeleteQuota(ctx context.Context, name, step string, options ...Option) (existed bool, err error) {
 	var response struct{ Deleted bool }
 	err = c.correctQuota(ctx, http.MethodDelete, name, step, options, nil, &response, "deleted")
@@ -196,8 +199,9 @@ func (c *Client) correctQuota(
 	return c.do(ctx, r, body, response, responseField)
 }
 
-// CheckQuota returns the status of the current period. It changes nothing. Like the other reads of quotas and reservations,
-// it is never a stale read. If q has an Amount that [Client.Consume] would deny, it returns a [*QuotaError].
+// CheckQuota returns the status of the current period. It changes nothing. Like the other reads of
+// quotas and reservations, it is never a stale read. If q has an Amount that [Client.Consume] would
+// deny, it returns a [*QuotaError].
 func (c *Client) CheckQuota(ctx context.Context, q quipu.Quota) (quipu.QuotaStatus, error) {
 	var status quipu.QuotaStatus
 	if err := quipu.ValidateName(q.Name); err != nil {
@@ -220,15 +224,17 @@ func (c *Client) CheckQuota(ctx context.Context, q quipu.Quota) (quipu.QuotaStat
 	return status, err
 }
 
-// Quotas iterates over the quotas whose names start with prefix, and that admitted a request in their current or previous
-// period. It fetches pages as needed, and stops after the first error.
+// Quotas iterates over the quotas whose names start with prefix, and that admitted a request in
+// their current or previous period. It fetches pages as needed, and stops after the first error.
 func (c *Client) Quotas(ctx context.Context, prefix string) iter.Seq2[quipu.QuotaStatus, error] {
 	return c.QuotasNearLimit(ctx, prefix, quipu.Decimal{})
 }
 
 // QuotasNearLimit is like [Client.Quotas], but returns only the quotas that have used at least minShare of their limit.
 // minShare is from 0 to 1. Reservations do not count.
-func (c *Client) QuotasNearLimit(ctx context.Context, prefix string, minShare quipu.Decimal) iter.Seq2[quipu.QuotaStatus, error] {
+func (c *Client) QuotasNearLimit(
+	ctx context.Context, prefix string, minShare quipu.Decimal,
+) iter.Seq2[quipu.QuotaStatus, error] {
 	query := url.Values{"prefix": {prefix}}
 	if minShare.Sign() != 0 {
 		query.Set("minShare", minShare.String())
@@ -245,5 +251,6 @@ func (c *Client) Reservation(ctx context.Context, id string) (quipu.Reservation,
 
 // Reservations is like [Client.Quotas] for the open reservations whose IDs start with prefix.
 func (c *Client) Reservations(ctx context.Context, prefix string) iter.Seq2[quipu.OpenReservation, error] {
-	return paginate[quipu.OpenReservation](ctx, c, get(c.tenantPath("reservations"), url.Values{"prefix": {prefix}}), "reservations")
+	return paginate[quipu.OpenReservation](ctx, c,
+		get(c.tenantPath("reservations"), url.Values{"prefix": {prefix}}), "reservations")
 }

@@ -58,7 +58,9 @@ func (q *UsageQuery) validate() error {
 
 func (q *UsageQuery) values() url.Values {
 	values := url.Values{"name": {q.Name}}
-	for name, value := range map[string]string{"from": q.From, "to": q.To, "step": q.Step, "by": strings.Join(q.By, ","), "kind": q.Kind} {
+	for name, value := range map[string]string{
+		"from": q.From, "to": q.To, "step": q.Step, "by": strings.Join(q.By, ","), "kind": q.Kind,
+	} {
 		if value != "" {
 			values.Set(name, value)
 		}
@@ -80,8 +82,9 @@ func (q *UsageQuery) values() url.Values {
 	return values
 }
 
-// Usage returns a whole usage report, which it fetches in pages. The report is exact for its range, and never stale. If
-// the stored periods cannot give an exact answer, the error matches [quipu.ErrInvalid] and names the nearest valid bounds.
+// Usage returns a whole usage report, which it fetches in pages. The report is exact for its range,
+// and never stale. If the stored periods cannot give an exact answer, the error matches
+// [quipu.ErrInvalid] and names the nearest valid bounds.
 func (c *Client) Usage(ctx context.Context, q UsageQuery) (quipu.Usage, error) {
 	if err := q.validate(); err != nil {
 		return quipu.Usage{}, err
@@ -113,13 +116,14 @@ func (c *Client) CloseUsage(ctx context.Context, before string) (quipu.Calendar,
 	return calendar, err
 }
 
-// EraseSubject deletes the history of a subject, also in closed periods. Totals and reports that are not by subject keep
-// its share. After [quipu.ErrUnknown], the call must be repeated until it succeeds.
+// EraseSubject deletes the history of a subject, also in closed periods. Totals and reports that are
+// not by subject keep its share. After [quipu.ErrUnknown], the call must be repeated until it succeeds.
 func (c *Client) EraseSubject(ctx context.Context, subject string) error {
 	if subject == "" {
 		return quipu.Invalid("subject", "is empty")
 	}
-	return c.do(ctx, transport.Request{Method: http.MethodDelete, Path: c.tenantPath("subjects", subject)}, nil, nil, "erased")
+	return c.do(ctx, transport.Request{Method: http.MethodDelete, Path: c.tenantPath("subjects", subject)},
+		nil, nil, "erased")
 }
 
 // UsageNames iterates over the names that have history and start with prefix, fetching pages as needed. It stops after

@@ -147,26 +147,38 @@ var codeTexts = map[Code]struct{ name, text string }{
 	CodeOutOfBounds:  {"out-of-bounds", "the value would be out of bounds"},
 	CodePrecondition: {"precondition-failed", "the precondition failed"},
 	CodeIDReused:     {"id-reused", "the request ID was already used for a different operation on this name"},
-	CodeIDExpired:    {"id-expired", "the request ID is older than the retention period; if it is new, see quipu clock status"},
-	CodeIDAhead:      {"id-ahead", "the request ID's timestamp is too far in the future; check the client's clock and quipu clock status"},
-	CodeAborted:      {"aborted", "another operation in the atomic batch was rejected"},
-	CodeTooManyNames: {"too-many-names", "the tenant has reached its limit of names; delete a name or raise --tenant-max-names"},
-	CodeNotInteger:   {"not-integer", "the value of the counter or field is not an integer"},
-	CodeRateLimited:  {"rate-limited", "the tenant has exceeded its rate limit; nothing was applied"},
-	CodeInvalid:      {"invalid", "the request is malformed"},
-	CodeReserved:     {"reserved", "tenants whose name begins with _ can't be written"},
-	CodeTooLarge:     {"too-large", "a size limit was exceeded"},
-	CodeUnsupported:  {"unsupported", "this store does not support the request"},
-	CodeBusy:         {"busy", "the node's queue is full; nothing was applied"},
-	CodeNotReady:     {"not-ready", "the node is not ready (see /readyz) or an upgrade is unfinished; nothing was applied"},
-	CodeDiskFull:     {"disk-full", "the node has too little free disk space; nothing was applied"},
-	CodeDeadline:     {"deadline", "the deadline passed before the operation was sent; nothing was applied"},
-	CodeNoMajority:   {"no-majority", "this node cannot reach a majority of its cluster; nothing was applied"},
-	CodeUnknown:      {"unknown", "the outcome is unknown: retry with the same request ID"},
+	CodeIDExpired: {
+		"id-expired", "the request ID is older than the retention period; if it is new, see quipu clock status",
+	},
+	CodeIDAhead: {
+		"id-ahead", "the request ID's timestamp is too far in the future; check the client's clock and quipu clock status",
+	},
+	CodeAborted: {"aborted", "another operation in the atomic batch was rejected"},
+	CodeTooManyNames: {
+		"too-many-names", "the tenant has reached its limit of names; delete a name or raise --tenant-max-names",
+	},
+	CodeNotInteger:  {"not-integer", "the value of the counter or field is not an integer"},
+	CodeRateLimited: {"rate-limited", "the tenant has exceeded its rate limit; nothing was applied"},
+	CodeInvalid:     {"invalid", "the request is malformed"},
+	CodeReserved:    {"reserved", "tenants whose name begins with _ can't be written"},
+	CodeTooLarge:    {"too-large", "a size limit was exceeded"},
+	CodeUnsupported: {"unsupported", "this store does not support the request"},
+	CodeBusy:        {"busy", "the node's queue is full; nothing was applied"},
+	CodeNotReady: {
+		"not-ready", "the node is not ready (see /readyz) or an upgrade is unfinished; nothing was applied",
+	},
+	CodeDiskFull:   {"disk-full", "the node has too little free disk space; nothing was applied"},
+	CodeDeadline:   {"deadline", "the deadline passed before the operation was sent; nothing was applied"},
+	CodeNoMajority: {"no-majority", "this node cannot reach a majority of its cluster; nothing was applied"},
+	CodeUnknown:    {"unknown", "the outcome is unknown: retry with the same request ID"},
 
-	CodeUnavailable:  {"unavailable", "this node cannot reach the database or the node that owns the tenant; nothing was applied"},
-	CodeShardStopped: {"shard-stopped", "the tenant's shard is stopped because the database lost writes; nothing was applied"},
-	CodeReadOnly:     {"read-only", "the node was started with --read-only; nothing was applied"},
+	CodeUnavailable: {
+		"unavailable", "this node cannot reach the database or the node that owns the tenant; nothing was applied",
+	},
+	CodeShardStopped: {
+		"shard-stopped", "the tenant's shard is stopped because the database lost writes; nothing was applied",
+	},
+	CodeReadOnly: {"read-only", "the node was started with --read-only; nothing was applied"},
 
 	CodeQuotaExceeded:     {"quota-exceeded", "the amount exceeds the remainder of the quota; nothing was consumed"},
 	CodeNoReservation:     {"no-reservation", "the reservation does not exist"},
@@ -233,8 +245,8 @@ func (e *Error) Outcome() Outcome { return e.Code.Outcome() }
 // Retryable reports whether the failure is temporary. See [Code.Retryable].
 func (e *Error) Retryable() bool { return e.Code.Retryable() }
 
-// UnknownError reports that a client's write may have been applied, or may still be applied. Repeating the write with the
-// same ID is safe. It matches [ErrUnknown], and the error of a context that ended the call.
+// UnknownError reports that a client's write may have been applied, or may still be applied. Repeating the
+// write with the same ID is safe. It matches [ErrUnknown], and the error of a context that ended the call.
 type UnknownError struct {
 	// ID is the write's request ID, event ID or reservation ID, if it has one.
 	ID string

@@ -5,7 +5,8 @@ import (
 	"strings"
 )
 
-// ProblemPrefix starts the type of every [Problem]. The rest is the name of a Code, or identifies a failure that has no code.
+// ProblemPrefix starts the type of every [Problem]. The rest is the name of a Code, or identifies a
+// failure that has no code.
 const (
 	ProblemPrefix   = "urn:quipu:problem:"
 	ProblemNotFound = ProblemPrefix + "not-found"

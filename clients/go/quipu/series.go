@@ -23,7 +23,8 @@ func SeriesName(metric string, labels map[string]string) (string, error) {
 	sorted := make([]Label, 0, len(labels))
 	for _, name := range slices.Sorted(maps.Keys(labels)) {
 		if !IsLabelName(name) {
-			return "", Invalid("labels", `has the invalid name %.64q: use letters, digits and "_", and do not start with a digit or "__"`, name)
+			return "", Invalid("labels",
+				`has the invalid name %.64q: use letters, digits and "_", and do not start with a digit or "__"`, name)
 		}
 		sorted = append(sorted, Label{Name: name, Value: labels[name]})
 	}

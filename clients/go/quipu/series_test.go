@@ -66,7 +66,8 @@ func FuzzSeriesName(f *testing.F) {
 // FuzzParseSeriesName checks that SeriesName reverses ParseSeriesName, so that two names never share a series.
 func FuzzParseSeriesName(f *testing.F) {
 	for _, name := range []string{
-		`m`, `m{a="1",b="\\\n\""}`, ``, `{a="1"}`, `m{`, `m{}`, `m{a=""}`, `m{b="1",a="1"}`, `m{a="1",a="2"}`, `m{a="1",}`, `m{a="1"`,
+		`m`, `m{a="1",b="\\\n\""}`, ``, `{a="1"}`, `m{`, `m{}`, `m{a=""}`, `m{b="1",a="1"}`,
+		`m{a="1",a="2"}`, `m{a="1",}`, `m{a="1"`,
 		`m{a="1"}x`, `m{a="\t"}`, `m{a="\`, `m{a=1}`, `m{a="1", b="1"}`, `m{__a="1"}`, "m{a=\"\n\"}", "\x01" + "m",
 	} {
 		f.Add(name)

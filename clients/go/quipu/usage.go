@@ -32,7 +32,8 @@ const (
 	EventRejected EventStatus = "rejected"
 )
 
-// EventResult is the result of one event. The reason "conflict" means that the ID belongs to an event with different content.
+// EventResult is the result of one event. The reason "conflict" means that the ID belongs to an
+// event with different content.
 type EventResult struct {
 	Status EventStatus `json:"status" enum:"accepted,duplicate,rejected"`
 	Reason string      `json:"reason,omitempty" enum:"conflict,too-old,too-new,closed,erased,wrong-kind,overflow,too-many-names"`

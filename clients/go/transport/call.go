@@ -77,8 +77,8 @@ type Text string
 // response counts as foreign.
 type DecodeFunc func(payload []byte) error
 
-// Do sends a request that is safe to repeat. It encodes body, and decodes a successful response into response, unless they
-// are nil. The error is as for Entry.Err.
+// Do sends a request that is safe to repeat. It encodes body, and decodes a successful response
+// into response, unless they are nil. The error is as for Entry.Err.
 func (t *Transport) Do(ctx context.Context, r Request, body, response any) (err error) {
 	e := &Entry{IsWrite: r.Method != http.MethodGet, ID: r.ID}
 	if body != nil {

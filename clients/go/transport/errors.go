@@ -16,7 +16,8 @@ import (
 // maxQuotedBytes limits how much of an unrecognized response an error message includes.
 const maxQuotedBytes = 200
 
-// ErrNoServer is wrapped by the error of a call that could not connect to a server. That includes a failed TLS handshake.
+// ErrNoServer is wrapped by the error of a call that could not connect to a server. That includes a
+// failed TLS handshake.
 var ErrNoServer = errors.New("no server")
 
 // ErrMalformed is returned by Entry.Decode for a result that it does not understand.

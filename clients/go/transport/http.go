@@ -157,7 +157,9 @@ func seconds(header http.Header, name string) time.Duration {
 }
 
 // roundTrip makes one request, and returns the response with its body unread. Its errors are of the type *quipu.Error.
-func (t *Transport) roundTrip(ctx context.Context, server, target string, r *Request, body []byte) (*http.Response, error) {
+func (t *Transport) roundTrip(
+	ctx context.Context, server, target string, r *Request, body []byte,
+) (*http.Response, error) {
 	switch {
 	case !strings.HasPrefix(target, "/"): // otherwise it could change the host
 		return nil, quipu.Invalid("path", "must start with a slash")
@@ -213,8 +215,8 @@ func (t *Transport) setHeaders(req *http.Request, id string) {
 	}
 }
 
-// Open makes a request without a body, such as GET /v1/backup. It returns the first response, whose body the caller must
-// close. The statuses 401 and 403 are returned as errors.
+// Open makes a request without a body, such as GET /v1/backup. It returns the first response, whose
+// body the caller must close. The statuses 401 and 403 are returned as errors.
 //
 // Open tries each server once, but sends a request other than GET to at most one server. It ignores Config.Timeout and
 // Config.AttemptTimeout.

@@ -8,8 +8,8 @@ import (
 	"time"
 )
 
-// Concurrent calls share requests, as in TigerBeetle's clients and in Nagle's algorithm (RFC 896). An attempt is sent at once
-// if its queue is idle. Otherwise it may have to wait in a group. Two rules keep groups large:
+// Concurrent calls share requests, as in TigerBeetle's clients and in Nagle's algorithm (RFC 896). An attempt
+// is sent at once if its queue is idle. Otherwise it may have to wait in a group. Two rules keep groups large:
 //
 //  1. A shared request stays in flight until its callers have resumed. Their next calls then join the
 //     waiting group, instead of missing it by microseconds.
@@ -262,7 +262,8 @@ func distribute(whole reply, members []*member) {
 	}
 }
 
-// isRefusal reports whether the request as a whole was refused for its content. A 413 can come with a result for each entry.
+// isRefusal reports whether the request as a whole was refused for its content. A 413 can come with
+// a result for each entry.
 func (r *reply) isRefusal() bool {
 	if r.err != nil {
 		return !isTemporary(r.err)

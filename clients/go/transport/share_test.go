@@ -16,8 +16,9 @@ import (
 	"github.com/quipudb/quipu/clients/go/quipu"
 )
 
-// TestSharerUnderLoad mixes random delays and deadlines. Each call must get its own results, a call that was not applied
-// must never be sent, and no queue or goroutine may remain. Package client tests the rules one by one.
+// TestSharerUnderLoad mixes random delays and deadlines. Each call must get its own results, a call
+// that was not applied must never be sent, and no queue or goroutine may remain. Package client
+// tests the rules one by one.
 func TestSharerUnderLoad(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		// The delays are often equal. None is 0, because concurrent receives from expired timers in a bubble can crash the

@@ -1,8 +1,10 @@
-// Package transport sends requests to a Quipu cluster. It chooses a server, retries, lets concurrent calls share a request,
-// and determines the outcome of each write. Applications use package client, which is built on it.
+// Package transport sends requests to a Quipu cluster. It chooses a server, retries, lets
+// concurrent calls share a request, and determines the outcome of each write. Applications use
+// package client, which is built on it.
 //
-// A call has one or more entries, such as the operations of a batch. It makes attempts until each entry has a final result
-// (call.go). An attempt is one HTTP request (http.go), or a part of one (share.go), to one server (servers.go).
+// A call has one or more entries, such as the operations of a batch. It makes attempts until each
+// entry has a final result (call.go). An attempt is one HTTP request (http.go), or a part of one
+// (share.go), to one server (servers.go).
 package transport
 
 import (
@@ -131,7 +133,8 @@ func baseURL(address string, requireTLS bool) (string, error) {
 	case u.Scheme != "http" && u.Scheme != "https":
 		return invalid("has an unsupported scheme")
 	case u.Scheme == "http" && requireTLS:
-		return "", quipu.Invalid("server", "address %q is not encrypted, but TLS is configured: use https or remove the TLS settings", address)
+		return "", quipu.Invalid("server",
+			"address %q is not encrypted, but TLS is configured: use https or remove the TLS settings", address)
 	case u.Host == "":
 		return invalid("has no host")
 	case strings.ContainsAny(address, "?#"):

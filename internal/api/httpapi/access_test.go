@@ -80,12 +80,21 @@ var accessCases = map[string][]accessCase{
 		{"/v1/batch?consistency=stale", `[{"op":"get","tenant":"t","name":"c"}]`, authtest.Readers},
 		{"/v1/batch?atomic=true", `[{"op":"get","tenant":"t","name":"c"}]`, authtest.Readers},
 		{"/v1/batch", `[{"op":"get","tenant":"t","name":"c","ifRevision":1}]`, authtest.Readers},
-		{"/v1/batch", `[{"op":"get","tenant":"t","name":"c"},{"op":"expire","tenant":"t","name":"c","ttlMs":9999}]`, authtest.Writers},
-		{"/v1/batch", `[{"op":"add","tenant":"t","name":"c"},{"op":"get","tenant":"other","name":"c"}]`, "write-all admin-all"},
+		{
+			"/v1/batch", `[{"op":"get","tenant":"t","name":"c"},{"op":"expire","tenant":"t","name":"c","ttlMs":9999}]`,
+			authtest.Writers,
+		},
+		{
+			"/v1/batch", `[{"op":"add","tenant":"t","name":"c"},{"op":"get","tenant":"other","name":"c"}]`,
+			"write-all admin-all",
+		},
 		{"/v1/batch", `[{"op":"add","tenant":"t","name":"c"},{"op":"add","name":"c"}]`, "write-all admin-all"},
 		{"/v1/batch?hidden=true", `[{"op":"get","tenant":"t","name":"\u0001c"}]`, authtest.TenantAdmins},
 		{"/v1/batch?hidden=true", `[{"op":"add","tenant":"t","name":"\u0001c"}]`, authtest.TenantAdmins},
-		{"/v1/batch?hidden=true", `[{"op":"add","tenant":"t","name":"c"},{"op":"get","name":"\u0001c"}]`, authtest.ClusterAdmins},
+		{
+			"/v1/batch?hidden=true", `[{"op":"add","tenant":"t","name":"c"},{"op":"get","name":"\u0001c"}]`,
+			authtest.ClusterAdmins,
+		},
 	},
 	"exportMetrics":     {{allowed: authtest.Writers + " admin-other write-other"}}, // each writes to its own tenant
 	"exportMetricsGRPC": {{path: otlpGRPCPath, allowed: authtest.Writers + " admin-other write-other"}},
@@ -247,7 +256,8 @@ func checkAccess(t *testing.T, allowing, denying securedServer, route *route, c 
 			case "deleteQuota":
 				path = `"` + c.path + `"`
 			}
-			wantLog = fmt.Sprintf(`"admin action" action=%s target=%s token=%s client=192.0.2.1:1234 result=200`, route.id, path, caller)
+			wantLog = fmt.Sprintf(`"admin action" action=%s target=%s token=%s client=192.0.2.1:1234 result=200`,
+				route.id, path, caller)
 		}
 	case authtest.ValidTokens.Has(caller):
 		wantStatus, wantBody, wantLog = 403, "problem:forbidden", " token="+caller
@@ -263,7 +273,8 @@ func checkAccess(t *testing.T, allowing, denying securedServer, route *route, c 
 	}
 	s.Advance(time.Hour) // resets the limit on log records
 	status, body, header := s.do(caller, route.method, c.path, c.body)
-	if status != wantStatus || !strings.Contains(body, wantBody) || (status == 401) != (header.Get("WWW-Authenticate") != "") {
+	if status != wantStatus || !strings.Contains(body, wantBody) ||
+		(status == 401) != (header.Get("WWW-Authenticate") != "") {
 		t.Errorf("%s: got %d %.200s %v, want %d %s", label, status, body, header, wantStatus, wantBody)
 	}
 	if log := s.TakeLog(); !strings.Contains(log, wantLog) || strings.Count(log, "\n") != min(len(wantLog), 1) {
@@ -280,8 +291,14 @@ func TestMistakesInRouteTable(t *testing.T) {
 	s.handler = s.newHandler([]route{
 		{method: "GET", path: "/none", handler: handleHealth, undocumented: true},
 		{method: "PUT", path: "/weak/{tenant}/{name}", rule: auth.AnyToken, handler: set, undocumented: true},
-		{method: "GET", path: "/weak/{tenant}", rule: auth.AnyToken, handler: names.handleList(store.ListNames, 0), undocumented: true},
-		{method: "GET", path: "/public/{tenant}/{name}", rule: auth.Public, handler: names.handleRead(store.OpGet), undocumented: true},
+		{
+			method: "GET", path: "/weak/{tenant}", rule: auth.AnyToken,
+			handler: names.handleList(store.ListNames, 0), undocumented: true,
+		},
+		{
+			method: "GET", path: "/public/{tenant}/{name}", rule: auth.Public,
+			handler: names.handleRead(store.OpGet), undocumented: true,
+		},
 	})
 	for _, row := range []struct {
 		caller, method, path string
@@ -345,11 +362,13 @@ func TestBodyAndToken(t *testing.T) {
 	}
 }
 
-// TestCorrectionAfterDemotion checks that a token cannot set a quota's usage if it loses its admin permission while the body arrives.
+// TestCorrectionAfterDemotion checks that a token cannot set a quota's usage if it loses its admin
+// permission while the body arrives.
 func TestCorrectionAfterDemotion(t *testing.T) {
 	s, example := newUntouchableServer(t, authtest.New(t)), examples["setQuotaUsage"]
 	demote := func() { s.Put(auth.Token{Name: "admin-all", Permission: auth.Write, AllTenants: true}) }
-	r, w := httptest.NewRequest("PUT", example.path, hookReader{strings.NewReader(example.body), demote}), httptest.NewRecorder()
+	r, w := httptest.NewRequest("PUT", example.path, hookReader{strings.NewReader(example.body), demote}),
+		httptest.NewRecorder()
 	r.SetBasicAuth("", s.Secret("admin-all"))
 	s.Handler().ServeHTTP(w, r)
 	if w.Code != http.StatusForbidden {
@@ -384,7 +403,8 @@ func TestRevocationStopsBackup(t *testing.T) {
 	r.SetBasicAuth("", f.Secret("revoked"))
 	defer func() {
 		p, log := recover(), f.TakeLog()
-		if err, _ := p.(error); !errors.Is(err, http.ErrAbortHandler) || w.Body.String() != "first" || !strings.Contains(log, "result=aborted") {
+		err, _ := p.(error)
+		if !errors.Is(err, http.ErrAbortHandler) || w.Body.String() != "first" || !strings.Contains(log, "result=aborted") {
 			t.Errorf("got panic %v, body %q and log %q; want an aborted backup", p, w.Body, log)
 		}
 	}()
@@ -403,7 +423,8 @@ func TestTenantsAreIndistinguishable(t *testing.T) {
 		}
 		var out strings.Builder
 		for _, tenant := range []string{"t", "other"} {
-			status, body, header := s.do("several", "POST", "/v1/tenants/"+tenant+"/counters/n/add", `{"delta":7}`, "Idempotency-Key", "k")
+			status, body, header := s.do("several", "POST", "/v1/tenants/"+tenant+"/counters/n/add",
+				`{"delta":7}`, "Idempotency-Key", "k")
 			before, _, _ := strings.Cut(body, `"revision"`)
 			fmt.Fprintln(&out, status, before, header.Get("Idempotency-Replayed"))
 		}
@@ -421,15 +442,19 @@ func TestTenantsAreIndistinguishable(t *testing.T) {
 		return out.String()
 	}
 	alone, shared := transcript("c", "m"), transcript("a", "c", "c2", "empty2", "m", "mm", "other", "z")
-	if want := "[c m t] [c]c [m]m [t] [t] [] [] [m] "; alone != shared || !strings.HasPrefix(alone, "200") || !strings.HasSuffix(alone, want) {
+	want := "[c m t] [c]c [m]m [t] [t] [] [] [m] "
+	if alone != shared || !strings.HasPrefix(alone, "200") || !strings.HasSuffix(alone, want) {
 		t.Errorf("got\n%s\nwithout other tenants, and\n%s\nwith them; want the same, with the lists %s", alone, shared, want)
 	}
 }
 
 func TestReadyzHidesReason(t *testing.T) {
-	s := newSecuredServer(t, authtest.New(t), func(cfg *Config) { cfg.Ready = func() error { return errors.New("details") } })
+	s := newSecuredServer(t, authtest.New(t), func(cfg *Config) {
+		cfg.Ready = func() error { return errors.New("details") }
+	})
 	for _, caller := range []string{"missing", "unknown", "admin-t", "read-node"} {
-		if status, body, _ := s.do(caller, "GET", "/readyz", ""); status != 503 || strings.Contains(body, "details") != (caller == "read-node") {
+		status, body, _ := s.do(caller, "GET", "/readyz", "")
+		if status != 503 || strings.Contains(body, "details") != (caller == "read-node") {
 			t.Errorf("%s: got %d %q", caller, status, body)
 		}
 	}
@@ -446,7 +471,8 @@ func TestReadyzShowsProbationWithoutToken(t *testing.T) {
 }
 
 func TestProfilingOmitsCommandLine(t *testing.T) {
-	if status, body, _ := newSecuredServer(t, authtest.New(t), nil).do("admin-all", "GET", "/debug/pprof/cmdline", ""); status != 404 {
+	status, body, _ := newSecuredServer(t, authtest.New(t), nil).do("admin-all", "GET", "/debug/pprof/cmdline", "")
+	if status != 404 {
 		t.Errorf("got %d %q, want 404", status, body)
 	}
 }
@@ -460,17 +486,20 @@ func TestCrossSiteWrites(t *testing.T) {
 			continue
 		}
 		for _, header := range [][]string{
-			{"Sec-Fetch-Site", "cross-site"}, {"Sec-Fetch-Site", "same-site"}, {"Origin", "http://evil.example"}, {"Origin", "null"},
+			{"Sec-Fetch-Site", "cross-site"}, {"Sec-Fetch-Site", "same-site"},
+			{"Origin", "http://evil.example"}, {"Origin", "null"},
 		} {
 			path := cmp.Or(examples[route.id].path, route.path)
-			if status, body, _ := denying.do("admin-all", route.method, path, examples[route.id].body, header...); status != 403 {
+			status, body, _ := denying.do("admin-all", route.method, path, examples[route.id].body, header...)
+			if status != 403 {
 				t.Errorf("%s with %v: got %d %s, want 403", route.id, header, status, body)
 			}
 		}
 	}
 	withoutAuth := newTestHandler(t)
 	for origin, want := range map[string]int{"http://example.com": 200, "http://example.com:81": 403} {
-		if status, body, _ := doRequest(withoutAuth, "POST", "/v1/tenants/t/counters/c/add", "", "Origin", origin); status != want {
+		status, body, _ := doRequest(withoutAuth, "POST", "/v1/tenants/t/counters/c/add", "", "Origin", origin)
+		if status != want {
 			t.Errorf("without authentication, from %s: got %d %s, want %d", origin, status, body, want)
 		}
 	}
@@ -481,9 +510,11 @@ func TestHostCheck(t *testing.T) {
 	server := func(guard *auth.Guard, hosts ...string) securedServer {
 		return newSecuredServer(t, f, func(cfg *Config) { cfg.Auth, cfg.AllowedHosts = guard, hosts })
 	}
-	withoutAuth, withAuth, anyHost := server(nil, "localhost", "", ":80", "DB1:8080"), server(f.Guard, "localhost"), server(nil, "*")
+	withoutAuth, withAuth, anyHost := server(nil, "localhost", "", ":80", "DB1:8080"),
+		server(f.Guard, "localhost"), server(nil, "*")
 	for host, want := range map[string]int{
-		"localhost": 200, "LOCALHOST:8080": 200, "localhost.:1": 200, "db1": 200, "10.0.0.1:80": 200, "[::1]:80": 200, "[::1]": 200,
+		"localhost": 200, "LOCALHOST:8080": 200, "localhost.:1": 200, "db1": 200,
+		"10.0.0.1:80": 200, "[::1]:80": 200, "[::1]": 200,
 		"evil.example": 403, "localhost.evil.example": 403, "127.0.0.1.evil.example:80": 403, "evil-localhost": 403, ".": 403,
 	} {
 		url := "http://" + host + "/v1/tenants/t/counters/c"
@@ -503,7 +534,8 @@ func TestFlushOffProtectsTenants(t *testing.T) {
 	s := newUntouchableServer(t, authtest.New(t))
 	s.cfg.AllowFlush = func() bool { return false }
 	s.handler = s.newHandler(s.routeTable())
-	if status, body, _ := s.do("admin-all", "DELETE", "/v1/tenants/t", ""); status != 403 || !strings.Contains(body, "--flush=off") {
+	status, body, _ := s.do("admin-all", "DELETE", "/v1/tenants/t", "")
+	if status != 403 || !strings.Contains(body, "--flush=off") {
 		t.Errorf("got %d %s, want 403", status, body)
 	}
 	if log := s.TakeLog(); !strings.Contains(log, "action=dropTenant") || !strings.Contains(log, "result=403") {

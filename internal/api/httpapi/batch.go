@@ -194,7 +194,9 @@ func (a batchAPI) handleBatch(w http.ResponseWriter, r *http.Request) error {
 
 // setBatchIdempotencyHeaders is setIdempotencyHeaders for a batch, which can mix new writes and replays.
 // The batch as a whole is a replay only if it applied no new write.
-func (a batchAPI) setBatchIdempotencyHeaders(w http.ResponseWriter, headerID store.RequestID, ops []store.Op, results []store.Result) {
+func (a batchAPI) setBatchIdempotencyHeaders(
+	w http.ResponseWriter, headerID store.RequestID, ops []store.Op, results []store.Result,
+) {
 	applied, replayed := false, true
 	for i := range results {
 		if results[i].Code != quipu.CodeOK || ops[i].Kind.IsRead() {
@@ -218,7 +220,9 @@ func onlyReads(ops []store.Op) bool {
 // readBatch executes a batch of reads. Each tenant is read at a single point in time.
 func (a batchAPI) readBatch(w http.ResponseWriter, r *http.Request, ops []store.Op) []store.Result {
 	results := make([]store.Result, len(ops))
-	_, err := a.withReader(w, r, func(ctx context.Context, reader store.Reader) error { return reader.Read(ctx, ops, results) })
+	_, err := a.withReader(w, r, func(ctx context.Context, reader store.Reader) error {
+		return reader.Read(ctx, ops, results)
+	})
 	if err != nil {
 		store.FailAll(results, err)
 	}

@@ -73,7 +73,8 @@ func TestMixedOutcomes(t *testing.T) {
 				continue
 			}
 			status, body, header := doRequest(s.Handler(), "POST", c.path, c.body)
-			retryable := status == http.StatusTooManyRequests || status == http.StatusServiceUnavailable || status == http.StatusInsufficientStorage
+			retryable := status == http.StatusTooManyRequests || status == http.StatusServiceUnavailable ||
+				status == http.StatusInsufficientStorage
 			if status != c.want || (header.Get("Retry-After") != "") != retryable {
 				t.Errorf("%s, codes %v: got %d with Retry-After %q, want %d; body: %s",
 					c.path, row.codes, status, header.Get("Retry-After"), c.want, body)

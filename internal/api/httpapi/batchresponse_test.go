@@ -16,8 +16,9 @@ import (
 func newResultJSON(op *store.Op, r *store.Result) wire.Result {
 	resp := newWriteResponse(op, r)
 	out := wire.Result{
-		Outcome: r.Outcome().String(), Value: resp.Value, Applied: resp.Applied, Revision: resp.Revision, Replayed: resp.Replayed,
-		Old: r.Old, Changed: resp.Changed, Existed: r.Existed, MemberExisted: r.MemberExisted, TTLMs: resp.TTLMs, ExpireAtMs: r.ExpireAt,
+		Outcome: r.Outcome().String(), Value: resp.Value, Applied: resp.Applied,
+		Revision: resp.Revision, Replayed: resp.Replayed, Old: r.Old, Changed: resp.Changed,
+		Existed: r.Existed, MemberExisted: r.MemberExisted, TTLMs: resp.TTLMs, ExpireAtMs: r.ExpireAt,
 	}
 	if r.Code != quipu.CodeOK {
 		out.Error = &resultProblem(nil, op, r).Problem
@@ -47,7 +48,8 @@ func TestEncodeResults(t *testing.T) {
 		for i := range ops {
 			ops[i].Kind = wire.BatchKinds[random.IntN(len(wire.BatchKinds))]
 			r := store.Result{
-				Replayed: random.IntN(2) == 0, Existed: random.IntN(2) == 0, Changed: random.IntN(2) == 0, Type: store.NameType(random.IntN(4)),
+				Replayed: random.IntN(2) == 0, Existed: random.IntN(2) == 0, Changed: random.IntN(2) == 0,
+				Type:  store.NameType(random.IntN(4)),
 				Value: quipu.NewDecimal(number(), fractions[random.IntN(len(fractions))]),
 				Old:   quipu.NewDecimal(number(), fractions[random.IntN(len(fractions))]), MemberExisted: random.IntN(2) == 0,
 				Revision: random.Uint64(), ExpireAt: number(), Now: number(),

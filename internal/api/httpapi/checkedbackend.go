@@ -116,7 +116,9 @@ func (r checkedReader) List(ctx context.Context, req store.ListRequest) (store.L
 
 // listTenants lists those of the sorted tenants that are not empty. It looks up each of them instead of
 // filtering a page of all tenants, whose length and cursor would reveal the others.
-func (r checkedReader) listTenants(ctx context.Context, req store.ListRequest, tenants []string) (store.ListPage, error) {
+func (r checkedReader) listTenants(
+	ctx context.Context, req store.ListRequest, tenants []string,
+) (store.ListPage, error) {
 	var page store.ListPage
 	for _, tenant := range tenants {
 		if tenant <= req.After || !strings.HasPrefix(tenant, req.Prefix) {

@@ -32,8 +32,9 @@ type Cluster interface {
 	Clock() (wire.Clock, error)
 	// ResetClock sets log time to the wall clocks, and waits for the change to take effect.
 	ResetClock(ctx context.Context) error
-	// Backup writes a backup that includes every write acknowledged before the call. after lists the IDs of earlier backups.
-	// If any is of this cluster, but newer than its data, Backup returns a RolledBackError for the first such ID.
+	// Backup writes a backup that includes every write acknowledged before the call. after lists the
+	// IDs of earlier backups. If any is of this cluster, but newer than its data, Backup returns a
+	// RolledBackError for the first such ID.
 	Backup(ctx context.Context, w io.Writer, after []string) error
 	// RecordBackup stores the current time as that of the last good backup, and returns it.
 	RecordBackup(ctx context.Context) (time.Time, error)
@@ -114,7 +115,8 @@ func (a clusterAPI) routes() []route {
 
 var afterParam = queryParameter{
 	name: "after", schema: &huma.Schema{Type: huma.TypeArray, Items: asName(stringOf())},
-	description: "The ID of an earlier backup. If it is of this cluster, but newer than the cluster's data, the status is 409.",
+	description: "The ID of an earlier backup. If it is of this cluster, " +
+		"but newer than the cluster's data, the status is 409.",
 }
 
 // handleBackup streams a backup. After the first write, the only way to report an error is to abort
@@ -241,7 +243,9 @@ func (a clusterAPI) changeCluster(r *http.Request, change func(context.Context) 
 	defer a.crashOnPanic()
 	err := change(ctx)
 	if errors.Is(err, context.DeadlineExceeded) {
-		return &quipu.Error{Code: quipu.CodeUnknown, Message: "the change may still take effect; retry the request", Cause: err}
+		return &quipu.Error{
+			Code: quipu.CodeUnknown, Message: "the change may still take effect; retry the request", Cause: err,
+		}
 	}
 	return err
 }

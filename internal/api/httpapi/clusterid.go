@@ -17,8 +17,9 @@ var clusterParam = queryParameter{
 
 // errOtherCluster omits the node's cluster ID, because the caller has not been authenticated.
 var errOtherCluster = &quipu.Error{
-	Code:    quipu.CodeNotReady,
-	Message: "this node is starting or belongs to another cluster; compare the expected cluster ID with the one in quipu node list",
+	Code: quipu.CodeNotReady,
+	Message: "this node is starting or belongs to another cluster; " +
+		"compare the expected cluster ID with the one in quipu node list",
 }
 
 // RequireNoCluster returns a handler for a node that does not know its cluster yet. It rejects every request

@@ -39,7 +39,8 @@ func TestExpectedCluster(t *testing.T) {
 		s.Handler().ServeHTTP(w, r)
 		body := w.Body.String()
 		if w.Code != tc.status || !strings.Contains(body, tc.body) {
-			t.Errorf("%s %s for cluster %q: got %d %s, want %d with %q", tc.method, tc.path, tc.header, w.Code, body, tc.status, tc.body)
+			t.Errorf("%s %s for cluster %q: got %d %s, want %d with %q",
+				tc.method, tc.path, tc.header, w.Code, body, tc.status, tc.body)
 		}
 		if w.Code != http.StatusOK && strings.Contains(body, own) {
 			t.Errorf("%s %s: the response reveals the cluster ID: %s", tc.method, tc.path, body)

@@ -16,8 +16,8 @@ import (
 	"github.com/quipudb/quipu/internal/store"
 )
 
-// queuedBackend commits the requests of each tenant one at a time, in the order of arrival. It wastes the time of a request
-// whose client leaves during the commit. Requests of any other tenant never finish.
+// queuedBackend commits the requests of each tenant one at a time, in the order of arrival. It wastes the
+// time of a request whose client leaves during the commit. Requests of any other tenant never finish.
 type queuedBackend struct {
 	Backend
 	turns map[string]chan struct{}
@@ -115,7 +115,8 @@ func TestSpike(t *testing.T) {
 				f.offer("a", normal, 10, c.timeout)
 				shed := f.server.Stats().Shed
 				if got := f.offer("a", normal, 5, c.timeout); got < normal-2 || f.server.Stats().Shed > shed {
-					t.Errorf("afterwards: got %d of %d successes per second, and %d rejections", got, normal, f.server.Stats().Shed-shed)
+					t.Errorf("afterwards: got %d of %d successes per second, and %d rejections",
+						got, normal, f.server.Stats().Shed-shed)
 				}
 			})
 		})

@@ -20,7 +20,8 @@ func postBatch(t testing.TB, h http.Handler, atomic bool, headerKey string, ops 
 	if headerKey != "" {
 		header = []string{"Idempotency-Key", headerKey}
 	}
-	_, body, responseHeader := doRequest(h, "POST", fmt.Sprint("/v1/batch?atomic=", atomic), "["+strings.Join(ops, ",")+"]", header...)
+	_, body, responseHeader := doRequest(h, "POST", fmt.Sprint("/v1/batch?atomic=", atomic),
+		"["+strings.Join(ops, ",")+"]", header...)
 	var results []struct {
 		Value    int64
 		Replayed bool
@@ -66,23 +67,40 @@ func TestDuplicateKeys(t *testing.T) {
 	}{
 		{name: "adjacent", ops: []string{event, event}, want: "7 7r", usage: "7"},
 		{name: "not adjacent", ops: []string{event, addOp(1, "j"), getUsage, event, event}, want: "7 8 8 7r 7r", usage: "8"},
-		{name: "UUID in both cases", ops: []string{addOp(7, uuid), addOp(7, strings.ToUpper(uuid))}, want: "7 7r", usage: "7"},
+		{
+			name: "UUID in both cases", ops: []string{addOp(7, uuid), addOp(7, strings.ToUpper(uuid))}, want: "7 7r", usage: "7",
+		},
 		{name: "explicit defaults", ops: []string{`{"op":"add","name":"usage","id":"k"}`,
 			`{"op":"add","tenant":"default","name":"usage","delta":1,"overflow":"reject","id":"k"}`}, want: "1 1r", usage: "1"},
-		{name: "other delta", ops: []string{event, addOp(8, "k")}, want: "7 id-reused", wantAtomic: "aborted id-reused", usage: "7"},
+		{
+			name: "other delta", ops: []string{event, addOp(8, "k")}, want: "7 id-reused",
+			wantAtomic: "aborted id-reused", usage: "7",
+		},
 		{name: "other operation", ops: []string{event, `{"op":"delete","name":"usage","id":"k"}`, event},
 			want: "7 id-reused 7r", wantAtomic: "aborted id-reused aborted", usage: "7"},
 		{name: "other item", ops: []string{`{"op":"addItem","name":"s","item":"a","id":"k"}`,
 			`{"op":"addItem","name":"s","item":"b","id":"k"}`},
 			want: "1 id-reused", wantAtomic: "aborted id-reused", usage: "0"},
-		{name: "after a reset", ops: []string{event, `{"op":"reset","name":"usage","id":"j"}`, event}, want: "7 0 7r", usage: "0"},
+		{
+			name: "after a reset", ops: []string{event, `{"op":"reset","name":"usage","id":"j"}`, event},
+			want: "7 0 7r", usage: "0",
+		},
 		{name: "other tenant and name", ops: []string{event, `{"op":"add","tenant":"t","name":"usage","delta":7,"id":"k"}`,
 			`{"op":"add","name":"other","delta":7,"id":"k"}`, event}, want: "7 7 7 7r", usage: "7"},
 		{name: "header only", headerKey: "h", ops: []string{unkeyed, unkeyed}, want: "7 14", usage: "14"},
-		{name: "header and keys", headerKey: "h", ops: []string{unkeyed, event, unkeyed, event}, want: "7 14 21 14r", usage: "21"},
+		{
+			name: "header and keys", headerKey: "h", ops: []string{unkeyed, event, unkeyed, event},
+			want: "7 14 21 14r", usage: "21",
+		},
 		{name: "header equals all keys", headerKey: "k", ops: []string{event, event}, want: "7 7r", usage: "7"},
-		{name: "header equals an earlier key", headerKey: "k", ops: []string{event, unkeyed, event, unkeyed}, want: "7 14 7r 21", usage: "21"},
-		{name: "header equals a later key", headerKey: "k", ops: []string{unkeyed, unkeyed, event, event}, want: "7 14 21 21r", usage: "21"},
+		{
+			name: "header equals an earlier key", headerKey: "k",
+			ops: []string{event, unkeyed, event, unkeyed}, want: "7 14 7r 21", usage: "21",
+		},
+		{
+			name: "header equals a later key", headerKey: "k", ops: []string{unkeyed, unkeyed, event, event},
+			want: "7 14 21 21r", usage: "21",
+		},
 	} {
 		for _, atomic := range []bool{false, true} {
 			t.Run(fmt.Sprintf("%s/atomic=%t", row.name, atomic), func(t *testing.T) {

@@ -123,7 +123,9 @@ func (a usageAPI) handlePostEvents(w http.ResponseWriter, r *http.Request) error
 	if err != nil {
 		if errors.Is(err, quipu.ErrInvalid) {
 			// The error can quote the body, which must not be logged.
-			a.rejected.record(op.Tenant, "", quipu.EventResult{Reason: reasonMalformed, Detail: "a whole request failed with status 400"})
+			a.rejected.record(op.Tenant, "", quipu.EventResult{
+				Reason: reasonMalformed, Detail: "a whole request failed with status 400",
+			})
 		}
 		return err
 	}
@@ -153,7 +155,9 @@ func (a usageAPI) handlePostEvents(w http.ResponseWriter, r *http.Request) error
 			response.Duplicates++
 		default:
 			response.Rejected++
-			response.Results[i] = quipu.EventResult{Status: quipu.EventRejected, Reason: status.String(), Detail: a.rejectionDetail(status)}
+			response.Results[i] = quipu.EventResult{
+				Status: quipu.EventRejected, Reason: status.String(), Detail: a.rejectionDetail(status),
+			}
 			a.rejected.record(op.Tenant, events[i].Series, response.Results[i])
 		}
 	}
@@ -162,7 +166,8 @@ func (a usageAPI) handlePostEvents(w http.ResponseWriter, r *http.Request) error
 
 func (a usageAPI) rejectionDetail(status usage.Status) string {
 	if status == usage.TooOld {
-		return fmt.Sprintf("the time is beyond the age limit (--max-event-age, now %.4g days)", a.metering.MaxEventAge().Hours()/24)
+		return fmt.Sprintf("the time is beyond the age limit (--max-event-age, now %.4g days)",
+			a.metering.MaxEventAge().Hours()/24)
 	}
 	return rejectionDetails[status]
 }
@@ -180,7 +185,8 @@ var rejectionDetails = map[usage.Status]string{
 		"compare the day's report with your records, and send any difference as a current event",
 }
 
-// rejectedEvents makes rejections visible to the operator. Their response has status 200, so a sender can overlook them.
+// rejectedEvents makes rejections visible to the operator. Their response has status 200, so a
+// sender can overlook them.
 type rejectedEvents struct {
 	counts     map[string]*atomic.Uint64 // by reason; the keys never change
 	logger     *slog.Logger

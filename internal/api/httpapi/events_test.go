@@ -43,7 +43,8 @@ func TestRejectedEventsAreVisible(t *testing.T) {
 			t.Fatal(err)
 		}
 		const events = `{"events":[{"id":"1","name":"c"},{"id":"1","name":"c","value":2},` +
-			`{"id":"2","name":"d","labels":{"k":"v"},"time":"2999-01-01T00:00:00Z"},{"id":"3","name":"d","time":"2999-01-01T00:00:00Z"}]}`
+			`{"id":"2","name":"d","labels":{"k":"v"},"time":"2999-01-01T00:00:00Z"},{"id":"3",` +
+			`"name":"d","time":"2999-01-01T00:00:00Z"}]}`
 		for _, tenant := range []string{"a", "a", "b"} {
 			doRequest(s.Handler(), "POST", "/v1/tenants/"+tenant+"/events", events)
 		}
@@ -52,12 +53,15 @@ func TestRejectedEventsAreVisible(t *testing.T) {
 		}
 		want := map[string]uint64{
 			"malformed": 3,
-			"conflict":  3, "too-new": 6, "too-old": 0, "closed": 0, "erased": 0, "wrong-kind": 0, "overflow": 0, "too-many-names": 0,
+			"conflict":  3, "too-new": 6, "too-old": 0, "closed": 0, "erased": 0, "wrong-kind": 0,
+			"overflow": 0, "too-many-names": 0,
 		}
 		if got := s.RejectedEvents(); !maps.Equal(got, want) {
 			t.Errorf("got %v, want %v", got, want)
 		}
-		for _, line := range []string{"tenant=a name=c reason=conflict", "tenant=a name=d reason=too-new", "tenant=b name=d reason=too-new"} {
+		for _, line := range []string{
+			"tenant=a name=c reason=conflict", "tenant=a name=d reason=too-new", "tenant=b name=d reason=too-new",
+		} {
 			if strings.Count(log.String(), line) != 1 {
 				t.Errorf("want %q once in the log:\n%s", line, &log)
 			}
@@ -73,7 +77,10 @@ func TestSubjectsAndClosing(t *testing.T) {
 	closing := `{"before":"` + today.Format(time.DateOnly) + `"}`
 	late := `{"events":[{"id":"4","name":"c","time":"` + today.Add(-time.Second).Format(time.RFC3339) + `"}]}`
 	expectExchanges(t, []exchange{
-		{"PUT", tenant + "/usage/closed", `{"before":"2020-01-01T10:30:00Z"}`, 400, `2020-01-01T10:00:00Z and 2020-01-01T11:00:00Z`},
+		{
+			"PUT", tenant + "/usage/closed", `{"before":"2020-01-01T10:30:00Z"}`, 400,
+			`2020-01-01T10:00:00Z and 2020-01-01T11:00:00Z`,
+		},
 		{"PUT", tenant + "/usage/closed", `{}`, 400, `"field":"before"`},
 		{"GET", "/v1/tenants", "", 200, `"tenants":[]`},
 		{"DELETE", tenant + "/subjects/nobody", "", 200, `{"erased":"nobody"}`},
@@ -115,14 +122,17 @@ func TestMalformedEvents(t *testing.T) {
 		{"POST", path, `{"events":[` + strings.Repeat(valid, limit.BatchOps) + `{}]}`, 413, "more than 10000"},
 	}
 	for event, field := range malformedEvents {
-		exchanges = append(exchanges, exchange{"POST", path, `{"events":[` + valid + event + `]}`, 400, `"field":"events/1/` + field + `"`})
+		exchanges = append(exchanges, exchange{
+			"POST", path, `{"events":[` + valid + event + `]}`, 400, `"field":"events/1/` + field + `"`,
+		})
 	}
 	expectExchanges(t, append(exchanges, exchange{"GET", "/v1/tenants", "", 200, `"tenants":[]`}))
 }
 
 // FuzzEvents checks that a body is either rejected without any change, or that a retry of it counts nothing.
 func FuzzEvents(f *testing.F) {
-	f.Add(`{"events":[{"id":"1","name":"c","labels":{"a":"b"},"value":-0.5},{"id":"2","name":"s","item":"x","time":"2026-03-01T00:00:00Z"}]}`)
+	f.Add(`{"events":[{"id":"1","name":"c","labels":{"a":"b"},"value":-0.5},{"id":"2",` +
+		`"name":"s","item":"x","time":"2026-03-01T00:00:00Z"}]}`)
 	for event := range malformedEvents {
 		f.Add(`{"events":[` + event + `]}`)
 	}
@@ -133,7 +143,8 @@ func FuzzEvents(f *testing.F) {
 		}
 		status, got, _ := doRequest(h, "POST", "/v1/tenants/t/events", body)
 		if status != 200 {
-			if _, tenants, _ := doRequest(h, "GET", "/v1/tenants", ""); status != 400 && status != 413 || strings.Contains(tenants, `"t"`) {
+			_, tenants, _ := doRequest(h, "GET", "/v1/tenants", "")
+			if status != 400 && status != 413 || strings.Contains(tenants, `"t"`) {
 				t.Fatalf("got %d %s, and then %s", status, got, tenants)
 			}
 			return

@@ -37,7 +37,8 @@ func (e *executor) admit(r *http.Request, ops ...store.Op) error {
 	return rateProblem(e.limits.Admit(ops))
 }
 
-// serveTenant admits a request as one operation of the given kind. It then calls serve with the deadline and the tenant.
+// serveTenant admits a request as one operation of the given kind. It then calls serve with the
+// deadline and the tenant.
 func (e *executor) serveTenant(r *http.Request, kind store.Kind, serve func(context.Context, string) error) error {
 	op, err := opFromPath(r, kind)
 	if err != nil {
@@ -118,9 +119,12 @@ func (e *executor) setIdempotencyHeaders(w http.ResponseWriter, id store.Request
 	w.Header().Set("Idempotency-Expires", start.Add(e.idRetention).UTC().Format(time.RFC3339))
 }
 
-// withReader calls read with the deadline and the reader for the request's consistency level. For ?consistency=stale,
-// that is the node's local state. If read succeeds, withReader then returns the age of that state and sets the Age header.
-func (e *executor) withReader(w http.ResponseWriter, r *http.Request, read func(context.Context, store.Reader) error) (wire.Stale, error) {
+// withReader calls read with the deadline and the reader for the request's consistency level. For
+// ?consistency=stale, that is the node's local state. If read succeeds, withReader then returns the
+// age of that state and sets the Age header.
+func (e *executor) withReader(
+	w http.ResponseWriter, r *http.Request, read func(context.Context, store.Reader) error,
+) (wire.Stale, error) {
 	ctx, cancel := context.WithTimeout(r.Context(), e.deadline)
 	defer cancel()
 	if r.URL.Query().Get(consistencyParam.name) != consistencyParam.allowedValue {
@@ -142,7 +146,9 @@ func (e *executor) read(w http.ResponseWriter, r *http.Request, op store.Op) (*s
 		return nil, wire.Stale{}, err
 	}
 	results := make([]store.Result, 1)
-	age, err := e.withReader(w, r, func(ctx context.Context, reader store.Reader) error { return reader.Read(ctx, []store.Op{op}, results) })
+	age, err := e.withReader(w, r, func(ctx context.Context, reader store.Reader) error {
+		return reader.Read(ctx, []store.Op{op}, results)
+	})
 	if err == nil && results[0].Code != quipu.CodeOK {
 		p := resultProblem(e.limits, &op, &results[0])
 		p.Stale = age

@@ -38,7 +38,8 @@ const (
 // 200, which would mean success on the other routes.
 func isGRPC(r *http.Request) bool {
 	mediaType, _, _ := mime.ParseMediaType(r.Header.Get("Content-Type"))
-	return strings.HasPrefix(r.URL.Path, otlpServicePrefix) && (mediaType == grpcMediaType || mediaType == grpcMediaType+"+proto")
+	return strings.HasPrefix(r.URL.Path, otlpServicePrefix) &&
+		(mediaType == grpcMediaType || mediaType == grpcMediaType+"+proto")
 }
 
 // readGRPCMessage returns the decompressed message of a call.

@@ -37,7 +37,9 @@ func dialGRPC(t *testing.T, addr string, creds credentials.TransportCredentials)
 	return c
 }
 
-func exportGRPC(ctx context.Context, c *grpc.ClientConn, jsonBody string, options ...grpc.CallOption) (pmetricotlp.ExportResponse, error) {
+func exportGRPC(
+	ctx context.Context, c *grpc.ClientConn, jsonBody string, options ...grpc.CallOption,
+) (pmetricotlp.ExportResponse, error) {
 	req := pmetricotlp.NewExportRequest()
 	if err := req.UnmarshalJSON([]byte(jsonBody)); err != nil {
 		return pmetricotlp.ExportResponse{}, err
@@ -81,7 +83,8 @@ func TestGRPCExport(t *testing.T) {
 			if err := calls.Wait(); err != nil {
 				t.Fatal(err)
 			}
-			if stats := s.Stats(); stats.Requests != 3*maxStreams || stats.BytesIn == 0 || stats.ClientErrors+stats.ServerErrors > 0 {
+			stats := s.Stats()
+			if stats.Requests != 3*maxStreams || stats.BytesIn == 0 || stats.ClientErrors+stats.ServerErrors > 0 {
 				t.Errorf("got the statistics %+v", stats)
 			}
 			for _, protocol := range []string{"gRPC", "HTTP"} {
@@ -110,7 +113,8 @@ func TestGRPCTokens(t *testing.T) {
 		{[]string{"Authorization", "Bearer " + f.Secret("read-all")}, codes.PermissionDenied},
 		{[]string{"Authorization", "Bearer " + f.Secret("write-all"), clusterHeader, "other"}, codes.Unavailable},
 	} {
-		if _, err := exportGRPC(metadata.AppendToOutgoingContext(t.Context(), row.header...), c, body); status.Code(err) != row.want {
+		_, err := exportGRPC(metadata.AppendToOutgoingContext(t.Context(), row.header...), c, body)
+		if status.Code(err) != row.want {
 			t.Errorf("%q: got %v, want %s", row.header, err, row.want)
 		}
 	}
@@ -158,9 +162,13 @@ func TestGRPCBadRequests(t *testing.T) {
 		{grpcMessage(1, valid), "gzip", codes.InvalidArgument, "not gzip"},
 		{grpcMessage(1, valid), "é%", codes.Unimplemented, `must be gzip if the message is compressed, not "%C3%A9%25"`},
 		{grpcPrefix(0, limit.BodyBytes+1), "", codes.ResourceExhausted, "larger than 16777216"},
-		{grpcMessage(1, gzipped(strings.Repeat(" ", limit.BodyBytes+1))), "gzip", codes.ResourceExhausted, "larger than 16777216"},
+		{
+			grpcMessage(1, gzipped(strings.Repeat(" ", limit.BodyBytes+1))), "gzip",
+			codes.ResourceExhausted, "larger than 16777216",
+		},
 	} {
-		code, body, header := doRequest(h, "POST", otlpGRPCPath, row.body, "Content-Type", grpcMediaType, "Grpc-Encoding", row.encoding)
+		code, body, header := doRequest(h, "POST", otlpGRPCPath, row.body,
+			"Content-Type", grpcMediaType, "Grpc-Encoding", row.encoding)
 		if code != http.StatusOK || body != "" || header.Get("Grpc-Status") != strconv.Itoa(int(row.code)) ||
 			!strings.Contains(header.Get("Grpc-Message"), row.want) || header.Get("Grpc-Status-Details-Bin") != "" {
 			t.Errorf("%.20q: got %d %q %v, want %s and %q", row.body, code, body, header, row.code, row.want)
@@ -184,7 +192,8 @@ func TestGRPCRateLimit(t *testing.T) {
 	}
 	_, err := exportGRPC(t.Context(), c, manyGauges)
 	details := status.Convert(err).Details()
-	if status.Code(err) != codes.Unavailable || len(details) != 1 || details[0].(*errdetails.RetryInfo).RetryDelay.AsDuration() < time.Hour {
+	if status.Code(err) != codes.Unavailable || len(details) != 1 ||
+		details[0].(*errdetails.RetryInfo).RetryDelay.AsDuration() < time.Hour {
 		t.Errorf("got %v with %v, want Unavailable and a delay of more than an hour", err, details)
 	}
 }

@@ -66,13 +66,19 @@ func TestItemsAPI(t *testing.T) {
 		{"POST", "/items", `[{"id":"item1","tenant":"test"}]`, 200, `{"message":"Success"}`},
 		{"GET", "/items/test/count", "", 200, `{"count":1}`},
 		{"POST", "/items", `[{"id":"item2","tenant":"test"},{"id":"item3"}]`, 400, `{"message":"both values are required"}`},
-		{"POST", "/items", `[{"id":"item2","tenant":"test"},{"id":"","tenant":"test"}]`, 400, `{"message":"both values are required"}`},
+		{
+			"POST", "/items", `[{"id":"item2","tenant":"test"},{"id":"","tenant":"test"}]`, 400,
+			`{"message":"both values are required"}`,
+		},
 		{"GET", "/items/test/count", "", 200, `{"count":1}`},
 		{"POST", "/items", `[{"id":"item2","tenant":"test"},{"id":"item2","tenant":"other"}]`, 200, `{"message":"Success"}`},
 		{"GET", "/items/test/count", "", 200, `{"count":2}`},
 		{"POST", "/items", `[{"ID":"lamp","tenant":"shop"},{"ID":"desk","tenant":"shop"}]`, 200, `{"message":"Success"}`},
 		{"GET", "/items/shop/count", "", 200, `{"count":2}`},
-		{"POST", "/items", `[{"Id":"Lamp","Tenant":"shop"},{"id":"sofa","TENANT":"shop","color":"red"}]`, 200, `{"message":"Success"}`},
+		{
+			"POST", "/items", `[{"Id":"Lamp","Tenant":"shop"},{"id":"sofa","TENANT":"shop","color":"red"}]`,
+			200, `{"message":"Success"}`,
+		},
 		{"POST", "/items", `[{"id":"rug","tenat":"shop"}]`, 400, `{"message":"both values are required"}`},
 		{"GET", "/items/shop/count", "", 200, `{"count":4}`},
 		{"POST", "/items", `[{"id":"/","tenant":"/"}]`, 200, `{"message":"Success"}`},
@@ -145,12 +151,14 @@ func TestRoutes(t *testing.T) {
 		{"GET", "/v1/tenants", "", nil, 200, `{"tenants":["default","t"],"cursor":""}`},
 		{"POST", "/v1/tenants/e/counters/c/add", `{"ttlMs":60000}`, nil, 200, `"ttlMs":60000`},
 		{"GET", "/v1/tenants/e/counters", "", nil, 200, `"ttlMs":`},
-		{"POST", "/v1/batch", `[{"op":"addItem","tenant":"e","name":"s","item":"i"},{"op":"expire","tenant":"e","name":"s","ttlMs":60000}]`,
+		{"POST", "/v1/batch",
+			`[{"op":"addItem","tenant":"e","name":"s","item":"i"},{"op":"expire","tenant":"e","name":"s","ttlMs":60000}]`,
 			nil, 200, `"changed":true`},
 		{"GET", "/v1/tenants/e/sets", "", nil, 200, `"ttlMs":`},
 		{"DELETE", "/v1/tenants/e", "", nil, 200, `"value":0`},
 		{"DELETE", "/v1/tenants/t", "", nil, 200, `"value":0`},
-		{"POST", "/v1/batch", `[{"op":"add","name":"x","delta":2},{"op":"get","name":"x"},{"op":"addItem","name":"x","item":"i"}]`,
+		{"POST", "/v1/batch",
+			`[{"op":"add","name":"x","delta":2},{"op":"get","name":"x"},{"op":"addItem","name":"x","item":"i"}]`,
 			nil, 200, `"outcome":"not_applied"`},
 		{"POST", "/v1/batch?atomic=true", `[{"op":"add","name":"y"},{"op":"add","name":"x","upper":1}]`,
 			nil, 409, `"outcome":"not_applied"`},
@@ -192,10 +200,12 @@ func TestIdempotency(t *testing.T) {
 		t.Fatalf("different counter: got %d %s, want 200 and no replay", status, got)
 	}
 	old := "00000000-0000-7000-8000-000000000000"
-	if status, got, _ := doRequest(h, "POST", c, "", "Idempotency-Key", old); status != 409 || !strings.Contains(got, "id-expired") {
+	if status, got, _ := doRequest(h, "POST", c, "", "Idempotency-Key", old); status != 409 ||
+		!strings.Contains(got, "id-expired") {
 		t.Fatalf("expired ID: got %d %s, want 409 id-expired", status, got)
 	}
-	if status, got, _ := doRequest(h, "POST", c, "", "Idempotency-Key", "a b"); status != 400 || !strings.Contains(got, "Idempotency-Key") {
+	if status, got, _ := doRequest(h, "POST", c, "", "Idempotency-Key", "a b"); status != 400 ||
+		!strings.Contains(got, "Idempotency-Key") {
 		t.Fatalf("malformed ID: got %d %s, want 400 naming Idempotency-Key", status, got)
 	}
 }
@@ -224,7 +234,8 @@ func TestLimits(t *testing.T) {
 // TestStatuses checks the mapping from error codes to HTTP statuses and problem fields.
 func TestStatuses(t *testing.T) {
 	for code, want := range map[quipu.Code]int{
-		quipu.CodeWrongKind: 409, quipu.CodeOverflow: 409, quipu.CodeOutOfBounds: 409, quipu.CodePrecondition: 412, quipu.CodeIDReused: 422,
+		quipu.CodeWrongKind: 409, quipu.CodeOverflow: 409, quipu.CodeOutOfBounds: 409,
+		quipu.CodePrecondition: 412, quipu.CodeIDReused: 422,
 		quipu.CodeIDExpired: 409, quipu.CodeInvalid: 400, quipu.CodeReserved: 403, quipu.CodeTooLarge: 413,
 		quipu.CodeBusy: 429, quipu.CodeNotReady: 503, quipu.CodeDiskFull: 507, quipu.CodeUnknown: 504,
 	} {
@@ -239,7 +250,8 @@ func TestStatuses(t *testing.T) {
 // FuzzBatch checks that parseBatch never panics or returns an invalid operation.
 func FuzzBatch(f *testing.F) {
 	f.Add([]byte(`[{"op":"add","name":"x","delta":2,"id":"k"}]`), false)
-	f.Add([]byte(`[{"op":"add","name":"\u0001x","delta":-2.5e-1,"lower":-0.5,"upper":1e3,"integerOnly":true,"expireAtMs":1}]`), true)
+	f.Add([]byte(`[{"op":"add","name":"\u0001x","delta":-2.5e-1,"lower":-0.5,"upper":1e3,`+
+		`"integerOnly":true,"expireAtMs":1}]`), true)
 	f.Fuzz(func(t *testing.T, body []byte, allowHidden bool) {
 		ops, err := parseBatch(context.Background(), newTestGate(), body, store.RequestID{}, allowHidden)
 		if err != nil {

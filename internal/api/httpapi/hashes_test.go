@@ -17,7 +17,10 @@ func TestHashes(t *testing.T) {
 		{"GET " + h + "/fields", "", 200, `{"fields":[],"cursor":""}`},
 		{"POST " + h + "/fields/a/add", "", 200, `"value":1,"applied":1,"revision":1,"replayed":false,"changed":true`},
 		{"POST " + h + `/fields/a/add {"delta":-1.25}`, "k", 200, `"value":-0.25,"applied":-1.25,`},
-		{"POST " + h + `/fields/a/add {"delta":-1.25}`, "k", 200, `"value":-0.25,"applied":-1.25,"revision":2,"replayed":true`},
+		{
+			"POST " + h + `/fields/a/add {"delta":-1.25}`, "k", 200,
+			`"value":-0.25,"applied":-1.25,"revision":2,"replayed":true`,
+		},
 		{"POST " + h + `/fields/a/add {"integerOnly":true}`, "", 409, `"value":-0.25,"revision":2`},
 		{"POST " + h + `/fields/a/add {"ttlMs":5}`, "", 400, `ttlMs is not a known field`},
 		{"PUT " + h + `/fields/%2F {"value":0}`, "", 200, `"value":0,"old":0,`},
@@ -45,7 +48,10 @@ func TestHashes(t *testing.T) {
 		{"DELETE " + tenant + "/hashes/s", "", 409, `wrong-kind`},
 
 		{`POST /v1/batch [{"op":"addField","name":"h","field":"b","delta":2.5}]`, "", 200, `"value":2.5,"applied":2.5,`},
-		{`POST /v1/batch [{"op":"setField","name":"h","field":"b","value":1,"ifNew":true}]`, "", 200, `"not_applied","value":2.5,`},
+		{
+			`POST /v1/batch [{"op":"setField","name":"h","field":"b","value":1,"ifNew":true}]`, "",
+			200, `"not_applied","value":2.5,`,
+		},
 		{`POST /v1/batch [{"op":"setField","name":"h","field":"b","value":1}]`, "", 200, `"old":2.5,"changed":false`},
 		{`POST /v1/batch [{"op":"getField","name":"h","field":"b"}]`, "", 200, `"existed":true,"memberExisted":true}`},
 		{`POST /v1/batch [{"op":"removeField","name":"h","field":"b"}]`, "", 200, `"old":1,"changed":true`},
@@ -54,8 +60,14 @@ func TestHashes(t *testing.T) {
 		{`POST /v1/batch [{"op":"addField","name":"h"}]`, "", 400, `"field":"0/field"`},
 		{`POST /v1/batch [{"op":"addItem","name":"s","item":"b","field":"b"}]`, "", 400, `"field":"0/field"`},
 		{`POST /v1/batch [{"op":"removeItem","name":"s","item":"b","ifNew":true}]`, "", 400, `"field":"0/ifNew"`},
-		{`POST /v1/batch [{"op":"addItem","name":"u","item":"b"},{"op":"addItem","name":"u","item":"b","ifNew":true}]`, "", 200, "precondition"},
-		{`POST /v1/batch [{"op":"setField","name":"h","field":"b","value":1,"ifNew":true,"ifRevision":1}]`, "", 400, `"field":"0/ifNew"`},
+		{
+			`POST /v1/batch [{"op":"addItem","name":"u","item":"b"},{"op":"addItem","name":"u","item":"b","ifNew":true}]`,
+			"", 200, "precondition",
+		},
+		{
+			`POST /v1/batch [{"op":"setField","name":"h","field":"b","value":1,"ifNew":true,"ifRevision":1}]`,
+			"", 400, `"field":"0/ifNew"`,
+		},
 		{`POST /v1/batch [{"op":"call","name":"h","item":"b"}]`, "", 400, `"field":"0/op"`},
 		{`POST /v1/batch [{"op":"effects","name":"h","item":"b"}]`, "", 400, `"field":"0/op"`},
 
@@ -69,7 +81,8 @@ func TestHashes(t *testing.T) {
 		if row.key != "" {
 			header = []string{"Idempotency-Key", row.key}
 		}
-		if status, got, _ := doRequest(handler, method, path, body, header...); status != row.status || !strings.Contains(got, row.want) {
+		status, got, _ := doRequest(handler, method, path, body, header...)
+		if status != row.status || !strings.Contains(got, row.want) {
 			t.Errorf("%s: got %d %s, want %d and %s", row.request, status, got, row.status, row.want)
 		}
 	}

@@ -37,7 +37,9 @@ func dialHTTP2(t *testing.T, addr string, settings ...http2.Setting) rawHTTP2 {
 func (c rawHTTP2) startExport(stream uint32, body string, extra ...hpack.HeaderField) {
 	var block bytes.Buffer
 	encoder := hpack.NewEncoder(&block)
-	for _, field := range [][2]string{{":method", "POST"}, {":scheme", "http"}, {":path", otlpGRPCPath}, {"content-type", grpcMediaType}} {
+	for _, field := range [][2]string{
+		{":method", "POST"}, {":scheme", "http"}, {":path", otlpGRPCPath}, {"content-type", grpcMediaType},
+	} {
 		encoder.WriteField(hpack.HeaderField{Name: field[0], Value: field[1]})
 	}
 	for _, field := range extra {
@@ -60,11 +62,15 @@ func TestEachStreamIsCharged(t *testing.T) {
 	b := budget.New(budget.Config{LargeBytes: testLargeBytes, Wait: time.Hour, Stall: time.Millisecond})
 	addr, _ := startServer(t, Config{Memory: b, ReadTimeout: time.Hour})
 	c := dialHTTP2(t, addr)
-	poll.Until(t, "the connection to be charged", func() bool { return b.Stats().Connections.Used == connBytes+http2Bytes })
+	poll.Until(t, "the connection to be charged", func() bool {
+		return b.Stats().Connections.Used == connBytes+http2Bytes
+	})
 	for i := range uint32(maxStreams) {
 		c.startExport(2*i+1, grpcPrefix(0, length)+strings.Repeat("x", length/2))
 	}
-	poll.Until(t, "the bodies to be charged", func() bool { return b.Stats().Large.Used == maxStreams*(length+1)*bodyFactor })
+	poll.Until(t, "the bodies to be charged", func() bool {
+		return b.Stats().Large.Used == maxStreams*(length+1)*bodyFactor
+	})
 
 	const refused = 2*maxStreams + 1
 	c.startExport(refused, "")
@@ -85,7 +91,9 @@ func TestEachStreamIsCharged(t *testing.T) {
 
 // TestStalledStreamLosesItsSlot checks that a stream cannot keep other clients out in any phase.
 func TestStalledStreamLosesItsSlot(t *testing.T) {
-	for phase, body := range map[string]string{"prefix": "\x00", "message": grpcPrefix(0, 1), "response": grpcMessage(0, "")} {
+	for phase, body := range map[string]string{
+		"prefix": "\x00", "message": grpcPrefix(0, 1), "response": grpcMessage(0, ""),
+	} {
 		t.Run(phase, func(t *testing.T) {
 			b := budget.New(budget.Config{Wait: time.Hour})
 			addr, _ := startServer(t, Config{Memory: b, MaxConnections: 2, ReadTimeout: time.Hour})
@@ -139,5 +147,7 @@ func TestGRPCMemoryRejection(t *testing.T) {
 		}
 		holder.Close()
 	}
-	poll.Until(t, "only the connection to be charged", func() bool { return b.Stats().Connections.Used == connBytes+http2Bytes })
+	poll.Until(t, "only the connection to be charged", func() bool {
+		return b.Stats().Connections.Used == connBytes+http2Bytes
+	})
 }

@@ -32,7 +32,8 @@ const (
 
 // paddedAdd returns a request that adds 1 to a counter, with a body of the given size.
 func paddedAdd(size int) string {
-	return fmt.Sprintf("POST /v1/tenants/default/counters/c/add HTTP/1.1\r\nHost: localhost\r\nContent-Length: %d\r\n\r\n{%s}",
+	return fmt.Sprintf("POST /v1/tenants/default/counters/c/add HTTP/1.1\r\nHost: "+
+		"localhost\r\nContent-Length: %d\r\n\r\n{%s}",
 		size, strings.Repeat(" ", size-len("{}")))
 }
 
@@ -65,7 +66,8 @@ func TestMemoryRejection(t *testing.T) {
 
 	const notApplied = `"outcome":"not_applied"`
 	const list = "GET /v1/tenants/default/counters?limit=1000 HTTP/1.1\r\nHost: localhost\r\n\r\n"
-	const setZone = "PUT /v1/tenants/t/time-zone HTTP/1.1\r\nHost: localhost\r\nContent-Length: 18\r\n\r\n" + `{"timeZone":"UTC"}`
+	const setZone = "PUT /v1/tenants/t/time-zone HTTP/1.1\r\nHost: localhost\r\nContent-Length: 18\r\n\r\n" +
+		`{"timeZone":"UTC"}`
 	const report = "GET /v1/tenants/t/usage?name=c HTTP/1.1\r\nHost: localhost\r\n\r\n"
 	checkExchange(t, dial(t, addr), paddedAdd(100<<10), http.StatusTooManyRequests, notApplied)
 	checkExchange(t, dial(t, addr), list, http.StatusTooManyRequests, notApplied)
@@ -73,7 +75,8 @@ func TestMemoryRejection(t *testing.T) {
 	checkExchange(t, dial(t, addr), report, http.StatusTooManyRequests, notApplied)
 	checkExchange(t, dial(t, addr), paddedAdd(testLargeBytes), http.StatusRequestEntityTooLarge, "--memory-limit")
 	checkExchange(t, dial(t, addr), paddedAdd(10<<10), http.StatusOK, `"value":1,`)
-	checkExchange(t, dial(t, addr), "GET /metrics HTTP/1.1\r\nHost: localhost\r\n\r\n", http.StatusNotFound, "404 page not found")
+	checkExchange(t, dial(t, addr), "GET /metrics HTTP/1.1\r\nHost: localhost\r\n\r\n", http.StatusNotFound,
+		"404 page not found")
 	holder.Close()
 	checkExchange(t, dial(t, addr), paddedAdd(100<<10), http.StatusOK, `"value":2,`)
 	poll.Until(t, "idle connections to release their memory", func() bool { return b.Stats().Large.Used == 0 })
@@ -125,7 +128,8 @@ func TestPipelinedHeaderIsCharged(t *testing.T) {
 	c := dial(t, addr)
 	checkExchange(t, c, paddedAdd(2)+header, http.StatusOK, "")
 	poll.Until(t, "only the header to be charged", func() bool {
-		return s.cfg.Memory.Stats().Connections.Used == int64(connBytes+(len(paddedAdd(2)+header)-peekedBytes-len("{}"))*headerFactor)
+		return s.cfg.Memory.Stats().
+			Connections.Used == int64(connBytes+(len(paddedAdd(2)+header)-peekedBytes-len("{}"))*headerFactor)
 	})
 }
 
@@ -142,7 +146,8 @@ func TestErrorsDoNotEchoLargeValues(t *testing.T) {
 		{"/v1/batch", `[{"op":"add","name":"c","overflow":"LONG"}]`},
 		{"/items", `[{"LONG":1,"LONG":1}]`},
 	} {
-		status, body, _ := doRequest(s.Handler(), "POST", row.path, strings.ReplaceAll(row.body, "LONG", strings.Repeat("1", limit.HeaderBytes)))
+		status, body, _ := doRequest(s.Handler(), "POST", row.path,
+			strings.ReplaceAll(row.body, "LONG", strings.Repeat("1", limit.HeaderBytes)))
 		if status != http.StatusBadRequest || len(body) > 2<<10 {
 			t.Errorf("%s: got status %d and %d bytes, want 400 and at most 2 KiB", row.body, status, len(body))
 		}
@@ -177,10 +182,12 @@ func TestQueuedScrapeIsEvicted(t *testing.T) {
 	started, release := make(chan struct{}, 2), make(chan struct{})
 	defer close(release)
 	b := budget.New(budget.Config{Wait: time.Hour})
-	addr, _ := startServer(t, Config{Memory: b, MaxConnections: 2, Metrics: http.HandlerFunc(func(http.ResponseWriter, *http.Request) {
-		started <- struct{}{}
-		<-release
-	})})
+	addr, _ := startServer(t, Config{
+		Memory: b, MaxConnections: 2, Metrics: http.HandlerFunc(func(http.ResponseWriter, *http.Request) {
+			started <- struct{}{}
+			<-release
+		}),
+	})
 	const get = "GET /metrics HTTP/1.1\r\nHost: localhost\r\n\r\n"
 	io.WriteString(dial(t, addr), get)
 	<-started

@@ -46,8 +46,12 @@ func (a nameAPI) itemSetRoutes() []route {
 			a.listRoute(store.ListNames, store.TypeSet)),
 		endpoint("GET", set+"/items", "listItems", "List the items of a set in sorted order.",
 			a.listRoute(store.ListItems, store.TypeSet)),
-		endpoint("POST", set+"/items", "addItems", "Atomically add items to a set (up to 512 KiB with a table store). Duplicates count once.",
-			route{rule: auth.TenantWrite, handler: a.handleAddItems, request: addItemsJSON{}, response: addItemsResponseJSON{}, writes: true}),
+		endpoint("POST", set+"/items",
+			"addItems", "Atomically add items to a set (up to 512 KiB with a table store). Duplicates count once.",
+			route{
+				rule: auth.TenantWrite, handler: a.handleAddItems, request: addItemsJSON{},
+				response: addItemsResponseJSON{}, writes: true,
+			}),
 		endpoint("PUT", set+"/items/{item}", "addItem", "Add one item.",
 			writeRoute(a, store.OpAddItem, noBody)),
 		endpoint("DELETE", set+"/items/{item}", "removeItem", "Remove one item.",
@@ -85,9 +89,16 @@ func (a nameAPI) hashRoutes() []route {
 func (a nameAPI) tenantRoutes() []route {
 	return tagged("tenants",
 		endpoint("GET", "/v1/tenants", "listTenants", "List tenants.",
-			route{rule: auth.AnyToken, handler: a.handleList(store.ListTenants, store.TypeNone), query: pageQuery, response: tenantsJSON{}}),
-		endpoint("DELETE", tenantPath, "dropTenant", "Delete all data of a tenant, including its usage history, quotas and time zone.",
-			route{rule: auth.TenantAdmin, handler: a.handleDropTenant, response: writeResponseJSON{}, writes: true, noPreconditions: true}),
+			route{
+				rule: auth.AnyToken, handler: a.handleList(store.ListTenants, store.TypeNone),
+				query: pageQuery, response: tenantsJSON{},
+			}),
+		endpoint("DELETE", tenantPath,
+			"dropTenant", "Delete all data of a tenant, including its usage history, quotas and time zone.",
+			route{
+				rule: auth.TenantAdmin, handler: a.handleDropTenant, response: writeResponseJSON{},
+				writes: true, noPreconditions: true,
+			}),
 	)
 }
 

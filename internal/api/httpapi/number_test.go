@@ -36,7 +36,10 @@ func TestFractions(t *testing.T) {
 		{"POST", "/v1/batch", tenths, 200, `"value":1,"applied":0.1,`},
 		{"POST", c + "/add", `{"delta":-1.25}`, 200, `"value":-0.25,"applied":-1.25,`},
 		{"POST", c + "/add", "", 200, `"value":0.75,"applied":1,`},
-		{"POST", "/v1/batch", `[{"op":"add","name":"c"},{"op":"add","name":"c","delta":-1}]`, 200, `"value":1.75,"applied":1,`},
+		{
+			"POST", "/v1/batch", `[{"op":"add","name":"c"},{"op":"add","name":"c","delta":-1}]`,
+			200, `"value":1.75,"applied":1,`,
+		},
 		{"POST", c + "/add", `{"integerOnly":true}`, 409, `"value":0.75,`},
 		{"POST", "/v1/batch", `[{"op":"reset","name":"c","integerOnly":true}]`, 200, `not-integer`},
 		{"POST", "/v1/batch", `[{"op":"delete","name":"c","integerOnly":true}]`, 200, `not-integer`},
@@ -67,7 +70,8 @@ func TestNumberSyntax(t *testing.T) {
 		"1e3": "1000", "1.0": "1", "-0": "0", "25E-2": "0.25", "1e-999999999999": "0", "0e999999999999": "0",
 		"0.0000000000000000005": "0", "0.0000000000000000015": "0.000000000000000002",
 		"-9223372036854775808": "-9223372036854775808", "9.223372036854775807e18": "9223372036854775807",
-		`"12345678.123456789012"`: "12345678.123456789012", `"-1E+3"`: "-1000", `"1e\u002b3"`: "1000", `"+.5"`: "0.5", `"010."`: "10",
+		`"12345678.123456789012"`: "12345678.123456789012", `"-1E+3"`: "-1000",
+		`"1e\u002b3"`: "1000", `"+.5"`: "0.5", `"010."`: "10",
 		// These are rejected.
 		`""`: "", `" 1"`: "", `"1,5"`: "", `"1_0"`: "", `"0x10"`: "", `"NaN"`: "", `"null"`: "", `"1e19"`: "", `"\"1\""`: "",
 		"9223372036854775808": "", "-9223372036854775809": "", "-9223372036854775808.1": "", "1e19": "", "1e999999999999": "",
@@ -88,7 +92,10 @@ func TestAmountsAsStrings(t *testing.T) {
 	const tenant = "/v1/tenants/t"
 	const quotas = `{"quotas":[{"name":"q","step":"year","limit":"9.5"}],`
 	expectExchanges(t, []exchange{
-		{"POST", tenant + "/counters/c/add", `{"delta":"5","lower":"-1","upper":"2.5","overflow":"saturate"}`, 200, `"value":2.5,`},
+		{
+			"POST", tenant + "/counters/c/add", `{"delta":"5","lower":"-1","upper":"2.5","overflow":"saturate"}`,
+			200, `"value":2.5,`,
+		},
 		{"POST", tenant + "/counters/c/add", `{"ttlMs":"5"}`, 400, `"field":"ttlMs"`},
 		{"PUT", tenant + "/hashes/h/fields/f", `{"value":"0.1"}`, 200, `"value":0.1,`},
 		{"POST", tenant + "/hashes/h/fields/f/add", `{"delta":"0.2"}`, 200, `"value":0.3,`},
@@ -122,7 +129,8 @@ func FuzzNumber(f *testing.F) {
 		}
 		want, _ := new(big.Rat).SetString(text)
 		got, _ := new(big.Rat).SetString(quipu.Decimal(n).String())
-		if difference := new(big.Rat).Sub(got, want); difference.Abs(difference).Cmp(big.NewRat(1, 2*quipu.FractionScale)) > 0 {
+		difference := new(big.Rat).Sub(got, want)
+		if difference.Abs(difference).Cmp(big.NewRat(1, 2*quipu.FractionScale)) > 0 {
 			t.Fatalf("%s became %v", text, quipu.Decimal(n))
 		}
 	})

@@ -19,7 +19,8 @@ import (
 // commonErrorStatuses can be returned by any route that calls the store.
 var commonErrorStatuses = []int{
 	http.StatusBadRequest, http.StatusRequestTimeout, http.StatusRequestEntityTooLarge, http.StatusTooManyRequests,
-	http.StatusInternalServerError, http.StatusServiceUnavailable, http.StatusGatewayTimeout, http.StatusInsufficientStorage,
+	http.StatusInternalServerError, http.StatusServiceUnavailable, http.StatusGatewayTimeout,
+	http.StatusInsufficientStorage,
 }
 
 // buildOpenAPI returns the OpenAPI 3.1 document for routes. The huma library derives the schemas from
@@ -75,7 +76,8 @@ var pathParameter = regexp.MustCompile(`\{(\w+)\}`)
 // operation returns the OpenAPI description of the route and adds its schemas to registry.
 func (r *route) operation(registry huma.Registry) *huma.Operation {
 	op := &huma.Operation{
-		Method: r.method, Path: strings.TrimSuffix(r.path, "{$}"), OperationID: r.id, Summary: r.summary, Tags: []string{r.tag},
+		Method: r.method, Path: strings.TrimSuffix(r.path, "{$}"), OperationID: r.id,
+		Summary: r.summary, Tags: []string{r.tag},
 		Responses: make(map[string]*huma.Response),
 	}
 	for _, m := range pathParameter.FindAllStringSubmatch(r.path, -1) {
@@ -84,7 +86,8 @@ func (r *route) operation(registry huma.Registry) *huma.Operation {
 			asSubject(schema)
 		}
 		description := fmt.Sprintf("1 to %d bytes of UTF-8 without control characters, percent-encoded.", *schema.MaxLength)
-		op.Parameters = append(op.Parameters, &huma.Param{Name: m[1], In: "path", Required: true, Schema: schema, Description: description})
+		op.Parameters = append(op.Parameters,
+			&huma.Param{Name: m[1], In: "path", Required: true, Schema: schema, Description: description})
 	}
 	for _, q := range r.query {
 		op.Parameters = append(op.Parameters, q.describe())
@@ -178,14 +181,20 @@ func (r *route) successResponse(registry huma.Registry) *huma.Response {
 		out.Headers["ETag"] = &huma.Param{Description: "Revision of the counter, set or hash, in quotes.", Schema: stringOf()}
 	}
 	if r.writes {
-		out.Headers["Idempotency-Replayed"] = &huma.Param{Description: "'true' if the request only repeated applied writes.", Schema: stringOf()}
-		out.Headers["Idempotency-Expires"] = &huma.Param{Description: "The request ID is retained at least until this time.", Schema: stringOf()}
+		out.Headers["Idempotency-Replayed"] = &huma.Param{
+			Description: "'true' if the request only repeated applied writes.", Schema: stringOf(),
+		}
+		out.Headers["Idempotency-Expires"] = &huma.Param{
+			Description: "The request ID is retained at least until this time.", Schema: stringOf(),
+		}
 	}
 	return out
 }
 
 func (r *route) errorResponse(registry huma.Registry, status int) *huma.Response {
-	out := &huma.Response{Description: http.StatusText(status), Content: content("application/problem+json", schemaOf(registry, problem{}))}
+	out := &huma.Response{
+		Description: http.StatusText(status), Content: content("application/problem+json", schemaOf(registry, problem{})),
+	}
 	switch {
 	case r.id == "postItems" && status == http.StatusBadRequest:
 		// POST /items reports a missing value in its own format.

@@ -27,7 +27,9 @@ var examples = map[string]struct {
 	path, body string
 	invalid    string // optional request that must fail, as "path" or "path body"
 }{
-	"addToCounter":  {"/v1/tenants/t/counters/c/add", `{"delta":2,"ttlMs":60000,"upper":9}`, `/v1/tenants/t/counters/c/add {"delta":"x"}`},
+	"addToCounter": {
+		"/v1/tenants/t/counters/c/add", `{"delta":2,"ttlMs":60000,"upper":9}`, `/v1/tenants/t/counters/c/add {"delta":"x"}`,
+	},
 	"resetCounter":  {"/v1/tenants/t/counters/r/reset", ``, `/v1/tenants/_t/counters/c/reset {}`},
 	"getCounter":    {"/v1/tenants/t/counters/c?consistency=stale", ``, `/v1/tenants/t/counters/absent?consistency=stale`},
 	"setCounter":    {"/v1/tenants/t/counters/c", `{"value":-3}`, `/v1/tenants/t/counters/c {}`},
@@ -52,17 +54,27 @@ var examples = map[string]struct {
 	"listTenants":   {"/v1/tenants", ``, `/v1/tenants?limit=x`},
 	"dropTenant":    {"/v1/tenants/other", ``, `/v1/tenants/_node`},
 
-	"checkQuota":       {"/v1/tenants/t/quotas/q?step=day&limit=2.5", ``, `/v1/tenants/t/quotas/q?step=day&limit=1&amount=2`},
-	"listQuotas":       {"/v1/tenants/t/quotas", ``, `/v1/tenants/t/quotas?limit=0`},
-	"scrapeQuotas":     {"/v1/tenants/t/metrics/quotas", ``, `/v1/tenants/%00/metrics/quotas`},
-	"consume":          {"/v1/tenants/t/consume", exampleQuotas + `}`, `/v1/tenants/t/consume ` + exampleQuotas + `,"amount":101}`},
-	"reserve":          {"/v1/tenants/t/reservations/r", exampleQuotas + `}`, `/v1/tenants/_t/reservations/r ` + exampleQuotas + `}`},
-	"settle":           {"/v1/tenants/t/reservations/r/settle", `{"amount":2}`, `/v1/tenants/t/reservations/r/settle {"amount":3}`},
+	"checkQuota": {
+		"/v1/tenants/t/quotas/q?step=day&limit=2.5", ``, `/v1/tenants/t/quotas/q?step=day&limit=1&amount=2`,
+	},
+	"listQuotas":   {"/v1/tenants/t/quotas", ``, `/v1/tenants/t/quotas?limit=0`},
+	"scrapeQuotas": {"/v1/tenants/t/metrics/quotas", ``, `/v1/tenants/%00/metrics/quotas`},
+	"consume": {
+		"/v1/tenants/t/consume", exampleQuotas + `}`, `/v1/tenants/t/consume ` + exampleQuotas + `,"amount":101}`,
+	},
+	"reserve": {
+		"/v1/tenants/t/reservations/r", exampleQuotas + `}`, `/v1/tenants/_t/reservations/r ` + exampleQuotas + `}`,
+	},
+	"settle": {
+		"/v1/tenants/t/reservations/r/settle", `{"amount":2}`, `/v1/tenants/t/reservations/r/settle {"amount":3}`,
+	},
 	"getReservation":   {"/v1/tenants/t/reservations/r", ``, `/v1/tenants/t/reservations/absent`},
 	"listReservations": {"/v1/tenants/t/reservations", ``, `/v1/tenants/t/reservations?limit=0`},
 
-	"setQuotaUsage": {"/v1/tenants/t/quotas/q?step=month", `{"used":1}`, `/v1/tenants/t/quotas/absent?step=total {"used":1}`},
-	"deleteQuota":   {"/v1/tenants/t/quotas/absent?step=total", ``, `/v1/tenants/t/quotas/q`},
+	"setQuotaUsage": {
+		"/v1/tenants/t/quotas/q?step=month", `{"used":1}`, `/v1/tenants/t/quotas/absent?step=total {"used":1}`,
+	},
+	"deleteQuota": {"/v1/tenants/t/quotas/absent?step=total", ``, `/v1/tenants/t/quotas/q`},
 	"quotaBatch": {
 		"/v1/tenants/t/quota-batch",
 		`{"requests":[{"id":"a","consume":{"quotas":[{"name":"q","step":"total","limit":9,"amount":2}]}},` +
@@ -72,23 +84,30 @@ var examples = map[string]struct {
 
 	"batch": {
 		"/v1/batch",
-		`[{"op":"add","tenant":"t","name":"b"},{"op":"get","tenant":"t","name":"b"},{"op":"addItem","tenant":"t","name":"b","item":"x"}]`,
+		`[{"op":"add","tenant":"t","name":"b"},{"op":"get","tenant":"t","name":"b"},` +
+			`{"op":"addItem","tenant":"t","name":"b","item":"x"}]`,
 		`/v1/batch?atomic=true [{"op":"addItem","tenant":"t","name":"b","item":"x"}]`,
 	},
 	"postEvents": {
 		"/v1/tenants/t/events",
-		`{"events":[{"id":"1","name":"calls","labels":{"a":"b"},"value":0.5},{"id":"2","time":"2001-01-01T00:00:00Z","name":"u","item":"x"}]}`,
+		`{"events":[{"id":"1","name":"calls","labels":{"a":"b"},"value":0.5},{"id":"2",` +
+			`"time":"2001-01-01T00:00:00Z","name":"u","item":"x"}]}`,
 		`/v1/tenants/t/events {"events":[{"name":"calls"}]}`,
 	},
-	"getUsage":       {"/v1/tenants/t/usage?name=calls&by=*", ``, `/v1/tenants/t/usage?name=calls&step=minute`},
-	"closeUsage":     {"/v1/tenants/t/usage/closed", `{"before":"2020-01-01"}`, `/v1/tenants/t/usage/closed {"before":"2019-01-01"}`},
+	"getUsage": {"/v1/tenants/t/usage?name=calls&by=*", ``, `/v1/tenants/t/usage?name=calls&step=minute`},
+	"closeUsage": {
+		"/v1/tenants/t/usage/closed", `{"before":"2020-01-01"}`, `/v1/tenants/t/usage/closed {"before":"2019-01-01"}`,
+	},
 	"eraseSubject":   {"/v1/tenants/t/subjects/ann", ``, `/v1/tenants/t/subjects/%00`},
 	"listUsageNames": {"/v1/tenants/t/usage/names", ``, `/v1/tenants/t/usage/names?limit=0`},
 	"getTimeZone":    {"/v1/tenants/t/time-zone", ``, `/v1/tenants/%00/time-zone`},
-	"setTimeZone":    {"/v1/tenants/t/time-zone", `{"timeZone":"UTC"}`, `/v1/tenants/t/time-zone {"timeZone":"Asia/Tokyo"}`},
+	"setTimeZone": {
+		"/v1/tenants/t/time-zone", `{"timeZone":"UTC"}`, `/v1/tenants/t/time-zone {"timeZone":"Asia/Tokyo"}`,
+	},
 
 	"exportMetrics": {
-		"/v1/metrics", `{"resourceMetrics":[{"scopeMetrics":[{"metrics":[{"name":"g","gauge":{"dataPoints":[{}]}}]}]}]}`, `/v1/metrics []`,
+		"/v1/metrics", `{"resourceMetrics":[{"scopeMetrics":[{"metrics":[{"name":"g","gauge":{"dataPoints":[{}]}}]}]}]}`,
+		`/v1/metrics []`,
 	},
 	"status":             {"/v1/status", ``, ``},
 	"postItems":          {"/items", `[{"id":"item1","tenant":"test"}]`, `/items [{"id":"item1"}]`},
@@ -191,7 +210,10 @@ func newFullAPI(t *testing.T) (http.Handler, *huma.OpenAPI, huma.Registry) {
 func TestDocumentedRoutes(t *testing.T) {
 	h, doc, registry := newFullAPI(t)
 	// These operations run first because later examples depend on the state they create.
-	order := []string{"addToCounter", "resetCounter", "setCounter", "getCounter", "addItems", "addItem", "removeItem", "hasItem", "postItems"}
+	order := []string{
+		"addToCounter", "resetCounter", "setCounter", "getCounter", "addItems", "addItem",
+		"removeItem", "hasItem", "postItems",
+	}
 	order = append(order, "postEvents", "addToField", "reserve")
 	operations := make(map[string]*huma.Operation)
 	methods := func(p *huma.PathItem) []*huma.Operation { return []*huma.Operation{p.Get, p.Post, p.Put, p.Delete} }
@@ -225,11 +247,13 @@ func TestDocumentedRoutes(t *testing.T) {
 			continue
 		}
 		seen[id] = true
-		if c := op.Responses["200"].Content["application/json"]; c != nil && c.Schema.Type == huma.TypeObject && id != "openapi" {
+		c := op.Responses["200"].Content["application/json"]
+		if c != nil && c.Schema.Type == huma.TypeObject && id != "openapi" {
 			t.Errorf("%s: the response schema is an untyped object, want a named schema", id)
 		}
 		if example.body != "" {
-			checkSchema(t, registry, op.RequestBody.Content["application/json"].Schema, huma.ModeWriteToServer, id+": the example", example.body)
+			checkSchema(t, registry, op.RequestBody.Content["application/json"].Schema,
+				huma.ModeWriteToServer, id+": the example", example.body)
 		}
 		status, body, header := doRequest(h, op.Method, example.path, example.body)
 		if status != http.StatusOK {
@@ -248,7 +272,9 @@ func TestDocumentedRoutes(t *testing.T) {
 }
 
 // checkResponse validates a response against the OpenAPI description of op.
-func checkResponse(t *testing.T, registry huma.Registry, op *huma.Operation, status int, body string, header http.Header) {
+func checkResponse(
+	t *testing.T, registry huma.Registry, op *huma.Operation, status int, body string, header http.Header,
+) {
 	t.Helper()
 	response := op.Responses[strconv.Itoa(status)]
 	if response == nil {
@@ -270,11 +296,14 @@ func checkResponse(t *testing.T, registry huma.Registry, op *huma.Operation, sta
 	if !strings.HasSuffix(mediaType, "json") {
 		return
 	}
-	checkSchema(t, registry, content.Schema, huma.ModeReadFromServer, fmt.Sprintf("%s: status %d", op.OperationID, status), body)
+	checkSchema(t, registry, content.Schema, huma.ModeReadFromServer,
+		fmt.Sprintf("%s: status %d", op.OperationID, status), body)
 }
 
 // checkSchema validates a JSON body against a schema.
-func checkSchema(t *testing.T, registry huma.Registry, schema *huma.Schema, mode huma.ValidateMode, label, body string) {
+func checkSchema(
+	t *testing.T, registry huma.Registry, schema *huma.Schema, mode huma.ValidateMode, label, body string,
+) {
 	t.Helper()
 	var value any
 	if err := json.Unmarshal([]byte(body), &value); err != nil {
@@ -332,10 +361,13 @@ func TestDocumentIsSelfContained(t *testing.T) {
 	}
 }
 
-// TestDocumentDeclaresStrings checks which numbers may be strings. TestSchemathesis in e2e compares that with a node's behavior.
+// TestDocumentDeclaresStrings checks which numbers may be strings. TestSchemathesis in e2e compares
+// that with a node's behavior.
 func TestDocumentDeclaresStrings(t *testing.T) {
 	_, doc, registry := newFullAPI(t)
-	for path, want := range map[string]bool{tenantPath + "/usage": true, tenantPath + "/metrics": false, "/health": false} {
+	for path, want := range map[string]bool{
+		tenantPath + "/usage": true, tenantPath + "/metrics": false, "/health": false,
+	} {
 		got := slices.ContainsFunc(doc.Paths[path].Get.Parameters, func(p *huma.Param) bool { return p.Name == "int64" })
 		if got != want {
 			t.Errorf("%s declares int64: got %t, want %t", path, got, want)

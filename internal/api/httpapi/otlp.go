@@ -49,7 +49,8 @@ func (a otlpAPI) handleExportMetrics(w http.ResponseWriter, r *http.Request) err
 	}
 	encoding, ok := otlpEncoding(r)
 	if !ok {
-		return unsupportedMedia("Content-Type must be %s or %s, not %.64q", otlp.Protobuf, otlp.JSON, r.Header.Get("Content-Type"))
+		return unsupportedMedia("Content-Type must be %s or %s, not %.64q",
+			otlp.Protobuf, otlp.JSON, r.Header.Get("Content-Type"))
 	}
 	compression := strings.ToLower(strings.Join(r.Header.Values("Content-Encoding"), ","))
 	if compression != "" && compression != "identity" && compression != "gzip" {
@@ -203,8 +204,9 @@ func describeOTLP(registry huma.Registry, op *huma.Operation) {
 	op.Parameters = append(op.Parameters, headerParam(tenantHeader, stringOf(),
 		"The tenant. The default is the token's tenant if it has exactly one, and otherwise 'default'."))
 	op.RequestBody = &huma.RequestBody{
-		Description: "An ExportMetricsServiceRequest, optionally with Content-Encoding: gzip. At most 16 MiB after decompression.",
-		Required:    true, Content: bodies(map[string]any{}),
+		Description: "An ExportMetricsServiceRequest, optionally with Content-Encoding: gzip. " +
+			"At most 16 MiB after decompression.",
+		Required: true, Content: bodies(map[string]any{}),
 	}
 	delete(op.Responses, "408")
 	delete(op.Responses, "507")
@@ -212,5 +214,7 @@ func describeOTLP(registry huma.Registry, op *huma.Operation) {
 	for _, response := range op.Responses {
 		response.Content = bodies(exportErrorJSON{})
 	}
-	op.Responses["200"] = &huma.Response{Description: "Counted, except for any rejected points.", Content: bodies(exportResponseJSON{})}
+	op.Responses["200"] = &huma.Response{
+		Description: "Counted, except for any rejected points.", Content: bodies(exportResponseJSON{}),
+	}
 }

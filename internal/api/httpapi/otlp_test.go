@@ -25,11 +25,14 @@ import (
 
 const protobufType = "application/x-protobuf"
 
-// otlpBodies returns a request in both encodings. It adds 725 to hits_total{job="web"}, and has one point that is rejected.
+// otlpBodies returns a request in both encodings. It adds 725 to hits_total{job="web"}, and has one
+// point that is rejected.
 func otlpBodies(t *testing.T) (jsonBody, protobufBody string) {
-	jsonBody = fmt.Sprintf(`{"resourceMetrics":[{"resource":{"attributes":[{"key":"service.name","value":{"stringValue":"web"}}]},
+	jsonBody = fmt.Sprintf(
+		`{"resourceMetrics":[{"resource":{"attributes":[{"key":"service.name","value":{"stringValue":"web"}}]},
 		"scopeMetrics":[{"metrics":[{"name":"temperature","sum":{"aggregationTemporality":1,"dataPoints":[{"asInt":"20"}]}},
-		{"name":"hits","futureField":1,"sum":{"isMonotonic":true,"aggregationTemporality":1,"dataPoints":[{"timeUnixNano":"%d",
+		{"name":"hits","futureField":1,"sum":{"isMonotonic":true,"aggregationTemporality":1,
+			"dataPoints":[{"timeUnixNano":"%d",
 		"asDouble":725,"exemplars":[{"traceId":"5b8efff798038103d269b633813fc60c","spanId":"eee19b7ec3c1b174"}]}]}}]}]}]}`,
 		time.Now().UnixNano())
 	md, err := new(pmetric.JSONUnmarshaler).UnmarshalMetrics([]byte(jsonBody))
@@ -73,15 +76,18 @@ func TestOTLPEncodings(t *testing.T) {
 		{"application/json; charset=utf-8", "", jsonBody}, {"application/json", "gzip", gzipped(jsonBody)},
 		{protobufType, "identity", protobufBody}, {protobufType, "GZIP", gzipped(protobufBody)},
 	} {
-		code, body, header := doRequest(h, "POST", otlpPath, row.body, "Content-Type", row.contentType, "Content-Encoding", row.compression)
+		code, body, header := doRequest(h, "POST", otlpPath, row.body, "Content-Type", row.contentType,
+			"Content-Encoding", row.compression)
 		response := pmetricotlp.NewExportResponse()
 		unmarshal := response.UnmarshalJSON
 		if row.contentType == protobufType {
 			unmarshal = response.UnmarshalProto
 		}
 		err := unmarshal([]byte(body))
-		if partial := response.PartialSuccess(); code != 200 || err != nil || !strings.HasPrefix(row.contentType, header.Get("Content-Type")) ||
-			partial.RejectedDataPoints() != 1 || !strings.Contains(partial.ErrorMessage(), `1 unsupported (first in "temperature"`) {
+		partial := response.PartialSuccess()
+		if code != 200 || err != nil || !strings.HasPrefix(row.contentType, header.Get("Content-Type")) ||
+			partial.RejectedDataPoints() != 1 ||
+			!strings.Contains(partial.ErrorMessage(), `1 unsupported (first in "temperature"`) {
 			t.Errorf("%s %s: got %d %q %v %v", row.contentType, row.compression, code, body, header, err)
 		}
 		if _, body, _ := doRequest(h, "GET", hitsPath("default"), ""); !strings.Contains(body, `"value":725,`) {
@@ -111,8 +117,14 @@ func TestOTLPBadRequests(t *testing.T) {
 		{jsonBody, []string{"Content-Type", protobufType}, 400, "send it as application/json"},
 		{jsonBody, []string{"Content-Encoding", "zstd"}, 415, `must be gzip or absent, not "zstd"`},
 		{jsonBody, []string{"Content-Encoding", "gzip"}, 400, "not gzip"},
-		{compressed[:len(compressed)-2], []string{"Content-Type", protobufType, "Content-Encoding", "gzip"}, 400, "cannot be read"},
-		{gzipped(jsonBody + strings.Repeat(" ", limit.BodyBytes)), []string{"Content-Encoding", "gzip"}, 413, "larger than 16777216"},
+		{
+			compressed[:len(compressed)-2], []string{"Content-Type", protobufType, "Content-Encoding", "gzip"},
+			400, "cannot be read",
+		},
+		{
+			gzipped(jsonBody + strings.Repeat(" ", limit.BodyBytes)), []string{"Content-Encoding", "gzip"},
+			413, "larger than 16777216",
+		},
 		{jsonBody, []string{tenantHeader, ""}, 400, "X-Scope-OrgID is not valid"},
 		{jsonBody, []string{tenantHeader, "a", tenantHeader, "b"}, 400, "only once"},
 		{protobufBody, []string{"Content-Type", protobufType, tenantHeader, "_node"}, 403, "begins with _"},
@@ -142,7 +154,8 @@ func TestOTLPTenant(t *testing.T) {
 			t.Errorf("%+v: got %d %s", row, code, body)
 		}
 		for _, tenant := range []string{"t", "other", "default"} {
-			if _, body, _ := s.do("read-all", "GET", hitsPath(tenant), ""); strings.Contains(body, `"value":725,`) != (tenant == row.want) {
+			_, body, _ := s.do("read-all", "GET", hitsPath(tenant), "")
+			if strings.Contains(body, `"value":725,`) != (tenant == row.want) {
 				t.Errorf("%+v: tenant %s has %s", row, tenant, body)
 			}
 		}
@@ -175,14 +188,16 @@ func TestOTLPTemporaryFailures(t *testing.T) {
 		if statusMessage(t, body, header); got != 429 && got != 503 && got != 504 {
 			t.Errorf("%s: got status %d", code, got)
 		}
-		_, _, header = doRequest(s.Handler(), "POST", otlpGRPCPath, grpcMessage(0, protobufBody), "Content-Type", grpcMediaType)
+		_, _, header = doRequest(s.Handler(), "POST", otlpGRPCPath, grpcMessage(0, protobufBody),
+			"Content-Type", grpcMediaType)
 		if got := header.Get("Grpc-Status"); got != "14" {
 			t.Errorf("%s: got the gRPC status %q, want 14 (UNAVAILABLE)", code, got)
 		}
 	}
 }
 
-var manyGauges = `{"resourceMetrics":[{"scopeMetrics":[{"metrics":[{"gauge":{"dataPoints":[{}` + strings.Repeat(",{}", 5000) + `]}}]}]}]}`
+var manyGauges = `{"resourceMetrics":[{"scopeMetrics":[{"metrics":[{"gauge":{"dataPoints":[{}` +
+	strings.Repeat(",{}", 5000) + `]}}]}]}]}`
 
 func TestOTLPRateLimit(t *testing.T) {
 	cfg := fullConfig(t)

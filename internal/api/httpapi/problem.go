@@ -50,7 +50,8 @@ func (p *problem) Error() string { return p.Detail }
 // statusProblem returns a problem that has no quipu.Code. Nothing was applied, and a retry does not help.
 func statusProblem(status int, problemType, detail string) *problem {
 	return &problem{Problem: quipu.Problem{
-		Type: problemType, Title: http.StatusText(status), Status: quipu.StatusCode(status), Detail: detail, Outcome: quipu.NotApplied.String(),
+		Type: problemType, Title: http.StatusText(status), Status: quipu.StatusCode(status),
+		Detail: detail, Outcome: quipu.NotApplied.String(),
 	}}
 }
 
@@ -63,7 +64,8 @@ func notFound(age wire.Stale, format string, args ...any) error {
 
 // unsupportedMedia returns a problem with status 415.
 func unsupportedMedia(format string, args ...any) error {
-	return statusProblem(http.StatusUnsupportedMediaType, quipu.ProblemPrefix+quipu.CodeInvalid.String(), fmt.Sprintf(format, args...))
+	return statusProblem(http.StatusUnsupportedMediaType, quipu.ProblemPrefix+quipu.CodeInvalid.String(),
+		fmt.Sprintf(format, args...))
 }
 
 // rateProblem converts the result of a rate limit check. It returns nil if err is nil.
@@ -171,7 +173,8 @@ func WriteError(w http.ResponseWriter, r *http.Request, err error) {
 		body = append(body, '\n')
 	}
 	if status == http.StatusUnauthorized {
-		w.Header()["Www-Authenticate"] = []string{`Bearer realm="Quipu"`, `Basic realm="Quipu"`} // Basic makes browsers prompt
+		// Basic makes browsers prompt.
+		w.Header()["Www-Authenticate"] = []string{`Bearer realm="Quipu"`, `Basic realm="Quipu"`}
 	}
 	setRetryAfter(w, status, p.retryAfter)
 	w.Header().Set("Content-Type", contentType)

@@ -50,13 +50,15 @@ func (a quotaAPI) routes() []route {
 		},
 		{
 			method: "PUT", path: reservationPath, id: "reserve", tag: "quotas", rule: auth.TenantWrite,
-			summary: "Hold an amount of each quota, or fail like a consume. A retry succeeds only while the reservation is open.",
+			summary: "Hold an amount of each quota, or fail like a consume. " +
+				"A retry succeeds only while the reservation is open.",
 			handler: a.handleReserve, request: reserveJSON{}, response: quipu.Reservation{},
 			errorStatuses: []int{http.StatusConflict, http.StatusUnprocessableEntity},
 		},
 		{
 			method: "POST", path: reservationPath + "/settle", id: "settle", tag: "quotas", rule: auth.TenantWrite,
-			summary: "End a reservation, and count the real amount in its periods. The amount 0 cancels it. A retry changes nothing.",
+			summary: "End a reservation, and count the real amount in its periods. " +
+				"The amount 0 cancels it. A retry changes nothing.",
 			handler: a.handleSettle, request: settleJSON{}, response: quipu.Reservation{},
 			errorStatuses: []int{http.StatusNotFound, http.StatusConflict},
 		},
@@ -68,8 +70,9 @@ func (a quotaAPI) routes() []route {
 		{
 			method: "PUT", path: tenantPath + "/quotas/{name}", id: "setQuotaUsage", tag: "quotas", rule: auth.TenantAdmin,
 			summary: "Set the usage of the current period. Reservations stay open.",
-			handler: a.handleSetQuotaUsage, query: []queryParameter{stepParam}, request: quotaUsageJSON{}, response: quipu.QuotaStatus{},
-			writes: true, noPreconditions: true, errorStatuses: []int{http.StatusNotFound, http.StatusPreconditionFailed},
+			handler: a.handleSetQuotaUsage, query: []queryParameter{stepParam},
+			request: quotaUsageJSON{}, response: quipu.QuotaStatus{}, writes: true,
+			noPreconditions: true, errorStatuses: []int{http.StatusNotFound, http.StatusPreconditionFailed},
 		},
 		{
 			method: "DELETE", path: tenantPath + "/quotas/{name}", id: "deleteQuota", tag: "quotas", rule: auth.TenantAdmin,
@@ -94,7 +97,10 @@ func (a quotaAPI) routes() []route {
 			query: []queryParameter{
 				stepParam,
 				{name: "limit", schema: nonNegativeNumber(), required: true, description: "Maximum amount per period."},
-				{name: "startDate", schema: matching(`^\d{4}-\d\d-\d\d$`), description: "A date on which a week, month or year starts."},
+				{
+					name: "startDate", schema: matching(`^\d{4}-\d\d-\d\d$`),
+					description: "A date on which a week, month or year starts.",
+				},
 				{name: "amount", schema: nonNegativeNumber(), description: "Fail with 409 if a consume of this amount would."},
 			},
 		},
@@ -106,7 +112,8 @@ func (a quotaAPI) routes() []route {
 		{
 			method: "GET", path: tenantPath + "/metrics/quotas", id: "scrapeQuotas", tag: "quotas", rule: auth.TenantRead,
 			summary: "Get the amounts and limits of the listed quotas in the Prometheus text format.",
-			handler: withGzip(a.handleScrapeQuotas), query: []queryParameter{prefixParam, minShareParam}, mediaType: "text/plain",
+			handler: withGzip(a.handleScrapeQuotas), query: []queryParameter{prefixParam, minShareParam},
+			mediaType: "text/plain",
 		},
 	}
 }
@@ -160,17 +167,20 @@ func numberParameter(r *http.Request, name string) (*wire.Number, error) {
 	}
 	d, err := quipu.RoundDecimal(query.Get(name))
 	if err != nil {
-		return nil, quipu.Invalid(name, "must be a decimal number of at most 128 characters, below 2^63, not %.64q", query.Get(name))
+		return nil, quipu.Invalid(name, "must be a decimal number of at most 128 characters, below 2^63, not %.64q",
+			query.Get(name))
 	}
 	return (*wire.Number)(&d), nil
 }
 
 var minShareParam = queryParameter{
 	name: "minShare", schema: &huma.Schema{Type: huma.TypeNumber, Minimum: new(-roundsToZero), Maximum: new(1.0)},
-	description: "Return only the quotas that have used at least this share of their limit, such as 0.8. Reservations do not count.",
+	description: "Return only the quotas that have used at least this share of their limit, " +
+		"such as 0.8. Reservations do not count.",
 }
 
-// parseMinShare returns 0 if the parameter is absent. It rejects a percentage such as 80, which would silently match nothing.
+// parseMinShare returns 0 if the parameter is absent. It rejects a percentage such as 80, which
+// would silently match nothing.
 func parseMinShare(r *http.Request) (quipu.Decimal, error) {
 	query := r.URL.Query()
 	if !query.Has(minShareParam.name) {
@@ -223,7 +233,8 @@ func pageBefore(next string) wire.Page {
 
 // serveQuota executes a read that counts as one operation of the given kind, and writes the response.
 func (a quotaAPI) serveQuota(
-	w http.ResponseWriter, r *http.Request, kind store.Kind, execute func(ctx context.Context, tenant string) (response any, err error),
+	w http.ResponseWriter, r *http.Request, kind store.Kind,
+	execute func(ctx context.Context, tenant string) (response any, err error),
 ) error {
 	return a.serveTenant(r, kind, func(ctx context.Context, tenant string) error {
 		response, err := execute(ctx, tenant)
@@ -253,7 +264,9 @@ func (a quotaAPI) handleScrapeQuotas(w http.ResponseWriter, r *http.Request) err
 	}
 	ctx, cancel := context.WithTimeout(r.Context(), max(limit.ScrapeDeadline, a.deadline))
 	defer cancel()
-	req := store.ListRequest{Tenant: r.PathValue("tenant"), Prefix: r.URL.Query().Get(prefixParam.name), Limit: limit.ListPage}
+	req := store.ListRequest{
+		Tenant: r.PathValue("tenant"), Prefix: r.URL.Query().Get(prefixParam.name), Limit: limit.ListPage,
+	}
 	var all []quipu.QuotaStatus
 	readPage := func(ctx context.Context, _ string) error {
 		quotas, next, err := a.quotas.List(ctx, req, minShare)

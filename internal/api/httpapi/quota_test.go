@@ -37,8 +37,8 @@ func TestQuotaRoutes(t *testing.T) {
 	const (
 		quotas = `{"quotas":[{"name":"a/b","step":"day","limit":2.5}]`
 		check  = "GET /quotas/a%2Fb?step=day"
-		day    = `{"name":"a/b","step":"day","period":"2030-01-15T00:00:00+05:30","resetAt":"2030-01-16T00:00:00+05:30","resetInMs":90500,` +
-			`"limit":2.5,`
+		day    = `{"name":"a/b","step":"day","period":"2030-01-15T00:00:00+05:30",` +
+			`"resetAt":"2030-01-16T00:00:00+05:30","resetInMs":90500,"limit":2.5,`
 		credits = `"name":"credits","step":"total"`
 		times   = `"expiresAt":"2030-01-16T00:08:30+05:30","settleBy":"2030-01-17T00:08:30+05:30"`
 	)
@@ -51,7 +51,10 @@ func TestQuotaRoutes(t *testing.T) {
 		status             int
 		want               string // a part of the body
 	}{
-		{"POST /consume", quotas + `}`, "k", 200, `{"quotas":[` + day + `"used":1,"reserved":0,"remaining":1.5}],"replayed":false}`},
+		{
+			"POST /consume", quotas + `}`, "k", 200,
+			`{"quotas":[` + day + `"used":1,"reserved":0,"remaining":1.5}],"replayed":false}`,
+		},
 		{
 			"PUT /reservations/%2F", quotas + `,"amount":1.25}`, "", 200,
 			`{"id":"/","state":"open","amount":1.25,"settled":0,` + times + `,"quotas":[` + day +
@@ -60,10 +63,17 @@ func TestQuotaRoutes(t *testing.T) {
 		{"POST /consume", quotas + `}`, "k", 200, `"used":1,"reserved":0,"remaining":1.5}],"replayed":true}`},
 		{"POST /consume?int64=string", quotas + `}`, "k", 200, `"resetInMs":"90500","limit":"2.5","used":"1",`},
 		{"POST /consume", quotas + `,"amount":2}`, "k", 422, "id-reused"},
-		{"POST /consume", quotas + `}`, "", 409, `{"type":"urn:quipu:problem:quota-exceeded"`}, // only the reservation is in the way
+		// Only the reservation is in the way.
+		{"POST /consume", quotas + `}`, "", 409, `{"type":"urn:quipu:problem:quota-exceeded"`},
 		{"POST /consume", quotas + `,"amount":2}`, "", 409, `{"type":"urn:quipu:problem:quota-exceeded"`},
-		{"POST /consume", quotas + `}`, "", 409, `"not_applied","retryable":false,"quota":` + day + `"used":1,"reserved":1.25,`},
-		{"PUT /reservations/r", quotas + `}`, "", 409, `quota \"a/b\" exceeded: 1 requested, but 0.25 of 2.5 per day remaining`},
+		{
+			"POST /consume", quotas + `}`, "", 409,
+			`"not_applied","retryable":false,"quota":` + day + `"used":1,"reserved":1.25,`,
+		},
+		{
+			"PUT /reservations/r", quotas + `}`, "", 409,
+			`quota \"a/b\" exceeded: 1 requested, but 0.25 of 2.5 per day remaining`,
+		},
 		{"POST /consume", quotas + `,"amount":3}`, "", 409, `waiting cannot help","field":"amount"`},
 		{check + "&limit=2.5&amount=0.25", "", "", 200, day + `"used":1,"reserved":1.25,"remaining":0.25}`},
 		{check + "&limit=2.5&amount=0.26", "", "", 409, `"quota":` + day},
@@ -71,7 +81,10 @@ func TestQuotaRoutes(t *testing.T) {
 		{"GET /quotas/x?step=month&limit=1&startDate=2020-03-31", "", "", 200, `"period":"2029-12-31T00:00:00+05:30"`},
 		{"GET /quotas", "", "", 200, `{"quotas":[` + day + `"used":1,"reserved":1.25,"remaining":0.25}],"cursor":""}`},
 		{"GET /quotas?prefix=b", "", "", 200, `{"quotas":[],"cursor":""}`},
-		{"GET /reservations", "", "", 200, `{"reservations":[{"id":"/","amount":1.25,"expiresAt":"2030-01-16T00:08:30+05:30"}],"cursor":""}`},
+		{
+			"GET /reservations", "", "", 200,
+			`{"reservations":[{"id":"/","amount":1.25,"expiresAt":"2030-01-16T00:08:30+05:30"}],"cursor":""}`,
+		},
 		{"GET /metrics/quotas", "", "", 200, `# HELP quipu_quota_limit Limit of the last admitted request.
 # TYPE quipu_quota_limit gauge
 quipu_quota_limit{quota="a/b",step="day"} 2.5
@@ -83,8 +96,14 @@ quipu_quota_reserved{quota="a/b",step="day"} 1.25
 quipu_quota_used{quota="a/b",step="day"} 1
 `},
 		{"POST /reservations/%2F/settle", `{}`, "", 400, `"field":"amount"`},
-		{"POST /reservations/%2F/settle", `{"amount":2}`, "", 200, `"used":3,"reserved":0,"remaining":0,"amount":1.25,"settled":2}]`},
-		{"POST /reservations/%2F/settle", `{"amount":0}`, "", 409, `"reservation":{"id":"/","state":"settled","amount":1.25,"settled":2,`},
+		{
+			"POST /reservations/%2F/settle", `{"amount":2}`, "", 200,
+			`"used":3,"reserved":0,"remaining":0,"amount":1.25,"settled":2}]`,
+		},
+		{
+			"POST /reservations/%2F/settle", `{"amount":0}`, "", 409,
+			`"reservation":{"id":"/","state":"settled","amount":1.25,"settled":2,`,
+		},
 		{"PUT /reservations/%2F", quotas + `,"amount":1.25}`, "", 409, `problem:reservation-closed`},
 		{"GET /reservations/%2F", "", "", 200, `"state":"settled"`},
 		{"GET /reservations", "", "", 200, `{"reservations":[],"cursor":""}`},
@@ -92,15 +111,23 @@ quipu_quota_used{quota="a/b",step="day"} 1
 		{"POST /reservations/r/settle", `{"amount":0}`, "", 404, `problem:no-reservation`},
 
 		{
-			"PUT /reservations/s", `{"quotas":[{"name":"calls","step":"day","limit":9},{` + credits + `,"limit":900,"amount":500}]}`, "", 200,
-			`"amount":1,"settled":0},{` + credits + `,"limit":900,"used":0,"reserved":500,"remaining":400,"amount":500,"settled":0}]`,
+			"PUT /reservations/s",
+			`{"quotas":[{"name":"calls","step":"day","limit":9},{` + credits + `,"limit":900,"amount":500}]}`, "", 200,
+			`"amount":1,"settled":0},{` + credits +
+				`,"limit":900,"used":0,"reserved":500,"remaining":400,"amount":500,"settled":0}]`,
 		},
 		{"GET /quotas/credits?step=total&limit=900&amount=401", "", "", 409, `remaining while open reservations hold 500"`},
-		{"PUT /quotas/credits?step=total", `{"used":0.5}`, "set", 200, `{` + credits + `,"limit":900,"used":0.5,"reserved":500,`},
+		{
+			"PUT /quotas/credits?step=total", `{"used":0.5}`, "set", 200,
+			`{` + credits + `,"limit":900,"used":0.5,"reserved":500,`,
+		},
 		{"DELETE /quotas/credits?step=total", "", "", 409, `problem:reservation-open`},
 		{"POST /reservations/s/settle", `{"amount":420}`, "", 400, `give each its own amount","field":"amount"`},
 		{"POST /reservations/s/settle", `{"amount":1,"quotas":[{` + credits + `}]}`, "", 400, `"field":"quotas/0/amount"`},
-		{"POST /reservations/s/settle", `{"amount":1,"quotas":[{` + credits + `,"amount":420}]}`, "", 200, `"used":420.5,"reserved":0`},
+		{
+			"POST /reservations/s/settle", `{"amount":1,"quotas":[{` + credits + `,"amount":420}]}`,
+			"", 200, `"used":420.5,"reserved":0`,
+		},
 		{"DELETE /quotas/credits?step=total", "", "set", 422, `id-reused`},
 		{"DELETE /quotas/credits?step=total", "", "", 200, `{"deleted":true}`},
 		{"DELETE /quotas/credits?step=total", "", "", 200, `{"deleted":false}`},
@@ -125,24 +152,41 @@ quipu_quota_used{quota="a/b",step="day"} 1
 		{"POST /reservations/free/settle", `{"amount":4}`, "", 200, `"used":7,`},
 
 		{"POST /quota-batch", `{}`, "", 400, `"field":"requests"`},
-		{"POST /quota-batch", batch(`{}` + strings.Repeat(",{}", limit.QuotaBatchRequests-1)), "", 413, `requests has more than 100`},
+		{
+			"POST /quota-batch", batch(`{}` + strings.Repeat(",{}", limit.QuotaBatchRequests-1)),
+			"", 413, `requests has more than 100`,
+		},
 		{"POST /quota-batch", batch(`{"consume":` + quotas + `}}`), "k", 400, `"field":"requests/1/id"`},
 		{"POST /quota-batch", batch(`{"reserve":` + quotas + `}}`), "", 400, `"field":"requests/1/id"`},
 		{"POST /quota-batch", batch(`{"id":"b"}`), "", 400, `only one of them`},
-		{"POST /quota-batch", batch(`{"id":"b","consume":` + quotas + `},"settle":{"amount":1}}`), "", 400, `only one of them`},
+		{
+			"POST /quota-batch", batch(`{"id":"b","consume":` + quotas + `},"settle":{"amount":1}}`),
+			"", 400, `only one of them`,
+		},
 		{"POST /quota-batch", batch(`{"id":"b","settle":{"amount":-1}}`), "", 400, `"field":"requests/1/settle/amount"`},
 
 		{"POST /consume", ``, "", 400, `"field":"quotas"`},
-		{"POST /consume", `{"quotas":[{}` + strings.Repeat(",{}", limit.QuotasPerRequest) + `]}`, "", 413, `quotas has more than 8`},
+		{
+			"POST /consume", `{"quotas":[{}` + strings.Repeat(",{}", limit.QuotasPerRequest) + `]}`,
+			"", 413, `quotas has more than 8`,
+		},
 		{"POST /consume", one(`"name":"x","step":"day","limit":1`), "", 400, `more than once`},
 		{"POST /consume", one(`"name":"y","step":"day","limit":1,"amount":-1`), "", 400, `"field":"quotas/1/amount"`},
 		{"POST /consume", one(`"step":"day","limit":1`), "", 400, `"field":"quotas/1/name"`},
 		{"POST /consume", one(`"name":"y","step":"decade","limit":1`), "", 400, `"field":"quotas/1/step"`},
 		{"POST /consume", one(`"name":"y","step":"day"`), "", 400, `"field":"quotas/1/limit"`},
 		{"POST /consume", one(`"name":"y","step":"day","limit":1e19`), "", 400, `"field":"quotas/1/limit"`},
-		{"POST /consume", one(`"name":"y","step":"day","limit":1,"startDate":"2030-01-02"`), "", 400, `"field":"quotas/1/startDate"`},
-		{"POST /consume", one(`"name":"y","step":"year","limit":1,"startDate":"2030-02-29"`), "", 400, `"field":"quotas/1/startDate"`},
-		{"POST /consume", one(`"name":"y","step":"year","limit":1,"start":"2030-02-01"`), "", 400, `"field":"quotas/1/start"`},
+		{
+			"POST /consume", one(`"name":"y","step":"day","limit":1,"startDate":"2030-01-02"`), "",
+			400, `"field":"quotas/1/startDate"`,
+		},
+		{
+			"POST /consume", one(`"name":"y","step":"year","limit":1,"startDate":"2030-02-29"`),
+			"", 400, `"field":"quotas/1/startDate"`,
+		},
+		{
+			"POST /consume", one(`"name":"y","step":"year","limit":1,"start":"2030-02-01"`), "", 400, `"field":"quotas/1/start"`,
+		},
 		{"POST /consume", quotas + `,"amount":null}`, "", 400, `"field":"amount"`},
 		{"POST /consume", quotas + `,"amount":-1e-18}`, "", 400, `"field":"amount"`},
 		{"POST /consume", quotas + `}`, "a b", 400, `"field":"Idempotency-Key"`},
@@ -164,13 +208,15 @@ quipu_quota_used{quota="a/b",step="day"} 1
 		if status != row.status || !strings.Contains(body, row.want) {
 			t.Errorf("%s %s: got %d %s, want %d %s", row.request, row.body, status, body, row.status, row.want)
 		}
-		if got.Get("Idempotency-Replayed") != "" != strings.Contains(body, `"replayed":true}`) || got.Get("Retry-After") != "" {
+		if got.Get("Idempotency-Replayed") != "" != strings.Contains(body, `"replayed":true}`) ||
+			got.Get("Retry-After") != "" {
 			t.Errorf("%s %s: got the headers %v with %s", row.request, row.body, got, body)
 		}
 	}
 }
 
-// TestQuotaBatch checks that each request has the same response alone and in a batch, also if it was first sent the other way.
+// TestQuotaBatch checks that each request has the same response alone and in a batch, also if it
+// was first sent the other way.
 func TestQuotaBatch(t *testing.T) {
 	const quotas = `{"quotas":[{"name":"q","step":"day","limit":3}]`
 	requests := []struct{ action, id, body string }{
@@ -202,7 +248,8 @@ func TestQuotaBatch(t *testing.T) {
 		for _, r := range requests {
 			list = append(list, fmt.Sprintf(`{"id":%q,%q:%s}`, r.id, r.action, r.body))
 		}
-		_, body, _ := doRequest(h, "POST", "/v1/tenants/t/quota-batch", `{"requests":[`+strings.Join(list, ",")+`]}`, "Idempotency-Key", "k")
+		_, body, _ := doRequest(h, "POST", "/v1/tenants/t/quota-batch", `{"requests":[`+strings.Join(list, ",")+`]}`,
+			"Idempotency-Key", "k")
 		return strings.TrimSpace(body)
 	}
 	first, second := newQuotaServer(t, nil).Handler(), newQuotaServer(t, nil).Handler()
@@ -248,7 +295,8 @@ func TestScrapeQuotasInPages(t *testing.T) {
 	const requests = limit.ListPage/2 + 1
 	h := newQuotaServer(t, nil).Handler()
 	for i := range requests {
-		body := fmt.Sprintf(`{"quotas":[{"name":"\"%d","step":"day","limit":1},{"name":"\"%[1]d","step":"year","limit":1}]}`, i)
+		body := fmt.Sprintf(`{"quotas":[{"name":"\"%d","step":"day","limit":1},{"name":"\"%[1]d","step":"year","limit":1}]}`,
+			i)
 		doRequest(h, "POST", "/v1/tenants/t/consume", body)
 	}
 	_, body, _ := doRequest(h, "GET", "/v1/tenants/t/metrics/quotas", "")
@@ -269,19 +317,22 @@ func TestQuotaRateLimit(t *testing.T) {
 			debt[i].Tenant = "t"
 		}
 		limits.Admit(debt)
-		_, body, _ := doRequest(newQuotaServer(t, limits).Handler(), route.method, examples[route.id].path, examples[route.id].body)
+		_, body, _ := doRequest(newQuotaServer(t, limits).Handler(), route.method,
+			examples[route.id].path, examples[route.id].body)
 		if !strings.Contains(body, "problem:rate-limited") {
 			t.Errorf("%s: got %s, want rate-limited", route.id, body)
 		}
 	}
 }
 
-// FuzzQuotaRequests checks that any request gets a definite response, and that only an admitted request changes a quota.
+// FuzzQuotaRequests checks that any request gets a definite response, and that only an admitted
+// request changes a quota.
 func FuzzQuotaRequests(f *testing.F) {
 	f.Add(`{"quotas":[{"name":"a","step":"day","limit":2.5}],"amount":0.5}`, `{"amount":3}`)
 	f.Add(`{"quotas":[{"name":"a","step":"year","limit":9,"startDate":"9999-12-31"}]}`, `{"amount":9223372036854775807.9}`)
 	f.Add(`{"quotas":[{"name":"a","step":"day","limit":0}],"ttlMs":1}`, `{"amount":-1}`)
-	f.Add(`{"quotas":[{"name":"a","step":"total","limit":9,"amount":2}]}`, `{"quotas":[{"name":"a","step":"total","amount":3}]}`)
+	f.Add(`{"quotas":[{"name":"a","step":"total","limit":9,"amount":2}]}`,
+		`{"quotas":[{"name":"a","step":"total","amount":3}]}`)
 	f.Add(`{"quotas":[{"name":"a","step":"total","limit":9}]}`, `{"used":9223372036854775807.9}`)
 	s := newQuotaServer(f, nil)
 	s.cfg.AllowFlush = allowFlush

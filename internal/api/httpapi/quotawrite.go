@@ -94,7 +94,8 @@ func (l *quotaRequestList) UnmarshalJSONFrom(d *jsontext.Decoder) error {
 func parseQuota(name, stepName string) (quota.Quota, error) {
 	step, ok := metering.ParseStep(stepName)
 	if !ok {
-		return quota.Quota{}, quipu.Invalid("step", "must be minute, hour, day, week, month, year or total, not %.64q", stepName)
+		return quota.Quota{}, quipu.Invalid("step", "must be minute, hour, day, week, month, year or total, not %.64q",
+			stepName)
 	}
 	q := quota.Quota{Name: name, Step: step}
 	return q, q.Validate()
@@ -274,7 +275,9 @@ func (a quotaAPI) handleDeleteQuota(w http.ResponseWriter, r *http.Request) erro
 }
 
 // parseCorrection parses an administrator's write to one quota, and adds its step to the audit record.
-func parseCorrection(w http.ResponseWriter, r *http.Request, action quota.Action, body any) (req quota.Request, err error) {
+func parseCorrection(
+	w http.ResponseWriter, r *http.Request, action quota.Action, body any,
+) (req quota.Request, err error) {
 	id, err := decodeQuotaWrite(w, r, body)
 	if err != nil {
 		return req, err
@@ -330,7 +333,8 @@ func (a quotaAPI) execute(r *http.Request, requests ...quota.Request) ([]quota.R
 	return a.quotas.Do(a.commitContext(r), op.Tenant, requests...), nil
 }
 
-// handleQuotaBatch requires an ID in each request, so that a load balancer may retry any batch. It ignores the ID in the header.
+// handleQuotaBatch requires an ID in each request, so that a load balancer may retry any batch. It
+// ignores the ID in the header.
 func (a quotaAPI) handleQuotaBatch(w http.ResponseWriter, r *http.Request) error {
 	var body quotaBatchJSON
 	_, err := decodeQuotaWrite(w, r, &body)
@@ -374,8 +378,8 @@ func (a quotaAPI) handleQuotaBatch(w http.ResponseWriter, r *http.Request) error
 	return writeEncoded(w, r, quotaResultsJSON{response}, encodeQuotaResults)
 }
 
-// commonFailure returns an error if all requests of a batch failed for the same reason that is not their own: a temporary
-// failure, or the token. Load balancers can then see it.
+// commonFailure returns an error if all requests of a batch failed for the same reason that is not
+// their own: a temporary failure, or the token. Load balancers can then see it.
 func commonFailure(results []quotaResultJSON) error {
 	first := results[0].Error
 	for _, result := range results {

@@ -23,7 +23,9 @@ import (
 )
 
 // errBodyTimeout means that the body did not arrive within Config.ReadTimeout. The client may retry.
-var errBodyTimeout = &quipu.Error{Code: quipu.CodeDeadline, Field: "body", Message: "timed out reading the body; nothing was applied"}
+var errBodyTimeout = &quipu.Error{
+	Code: quipu.CodeDeadline, Field: "body", Message: "timed out reading the body; nothing was applied",
+}
 
 var errBodyTooLarge = &quipu.Error{
 	Code: quipu.CodeTooLarge, Field: "body", Message: fmt.Sprintf("body is larger than %d bytes", limit.BodyBytes),
@@ -138,13 +140,16 @@ func rejectNulls(body []byte) error {
 	}
 }
 
-// decoders holds decoders for reuse. A new decoder allocates a 4 KiB string cache, more than the rest of a small request.
+// decoders holds decoders for reuse. A new decoder allocates a 4 KiB string cache, more than the
+// rest of a small request.
 var decoders = sync.Pool{New: func() any { return new(jsontext.Decoder) }}
 
 // decodeArray decodes a JSON array one element at a time and calls visit for each. It fails as soon as
 // the array exceeds limit.BatchOps elements. The value passed to visit is reused, and is reset to
 // defaults before each element. noun is the plural name of the elements, for error messages.
-func decodeArray[T any](body []byte, noun string, defaults T, visit func(i int, elem *T) error, opts ...json.Options) error {
+func decodeArray[T any](
+	body []byte, noun string, defaults T, visit func(i int, elem *T) error, opts ...json.Options,
+) error {
 	d := decoders.Get().(*jsontext.Decoder)
 	d.Reset(bytes.NewBuffer(body), opts...)
 	defer func() {
@@ -190,7 +195,9 @@ func eachElement(d *jsontext.Decoder, field, noun string, maxLen int, decodeNext
 	_, _ = d.ReadToken() // '['
 	for i := 0; d.PeekKind() != ']'; i++ {
 		if i == maxLen {
-			return &quipu.Error{Code: quipu.CodeTooLarge, Field: field, Message: fmt.Sprintf("%s has more than %d %s", field, maxLen, noun)}
+			return &quipu.Error{
+				Code: quipu.CodeTooLarge, Field: field, Message: fmt.Sprintf("%s has more than %d %s", field, maxLen, noun),
+			}
 		}
 		if err := decodeNext(i); err != nil {
 			return err
@@ -203,7 +210,9 @@ func eachElement(d *jsontext.Decoder, field, noun string, maxLen int, decodeNext
 // elementError adds the position of an array's element to its validation error. prefix is the path of the array.
 func elementError(err error, prefix, noun string, i int) error {
 	e := store.AsError(err)
-	return &quipu.Error{Code: e.Code, Field: fmt.Sprintf("%s%d/%s", prefix, i, e.Field), Message: fmt.Sprintf("%s %d: %v", noun, i, e)}
+	return &quipu.Error{
+		Code: e.Code, Field: fmt.Sprintf("%s%d/%s", prefix, i, e.Field), Message: fmt.Sprintf("%s %d: %v", noun, i, e),
+	}
 }
 
 // fieldAt returns the name under which errors report the JSON value at p, such as "0/name". It

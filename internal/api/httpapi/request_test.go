@@ -46,7 +46,10 @@ func TestInvalidOptionsAreRejected(t *testing.T) {
 		{"TTL and expiry time", "PUT", c, `{"value":1,"ttlMs":1000,"expireAtMs":1000}`, nil, "expireAtMs"},
 		{"expiry time with expiry=keep", "PUT", c, `{"value":1,"expireAtMs":1000,"expiry":"keep"}`, nil, "expireAtMs"},
 		{"zero expiry time", "PUT", c, `{"value":1,"expireAtMs":0}`, nil, "expireAtMs"},
-		{"integerOnly on a set", "POST", "/v1/batch", `[{"op":"set","name":"c","value":1,"integerOnly":true}]`, nil, "0/integerOnly"},
+		{
+			"integerOnly on a set", "POST", "/v1/batch", `[{"op":"set","name":"c","value":1,"integerOnly":true}]`,
+			nil, "0/integerOnly",
+		},
 		{"expire without a TTL", "POST", "/v1/batch", `[{"op":"expire","name":"c"}]`, nil, "0/expiry"},
 		{"null delta", "POST", c + "/add", `{"delta":null}`, nil, "delta"},
 		{"null bound", "POST", c + "/add", `{"upper":null}`, nil, "upper"},
@@ -71,7 +74,8 @@ func TestInvalidOptionsAreRejected(t *testing.T) {
 			t.Errorf("%s: got %d %s; want 400 and the field %s", row.name, status, got, row.field)
 		}
 	}
-	if status, got, _ := doRequest(h, "GET", "/v1/tenants", ""); status != 200 || got != `{"tenants":[],"cursor":""}`+"\n" {
+	status, got, _ := doRequest(h, "GET", "/v1/tenants", "")
+	if status != 200 || got != `{"tenants":[],"cursor":""}`+"\n" {
 		t.Errorf("tenants after rejected requests: got %d %s, want an empty list", status, got)
 	}
 }
@@ -144,7 +148,8 @@ func TestIdempotencyHeaders(t *testing.T) {
 		{"rejected operation does not use the ID", "/v1/batch", `[{"op":"add","name":"d","upper":0}]`, 200, "", false},
 		{"replay in a batch", "/v1/batch", `[{"op":"add","name":"b"}]`, 200, "true", false},
 		{"partial replay", "/v1/batch", `[{"op":"add","name":"b"},{"op":"add","name":"d"}]`, 200, "", false},
-		{"duplicate key", "/v1/batch", `[{"op":"add","name":"e"},{"op":"add","name":"e","id":"j"},{"op":"add","name":"e","id":"j"}]`,
+		{"duplicate key", "/v1/batch",
+			`[{"op":"add","name":"e"},{"op":"add","name":"e","id":"j"},{"op":"add","name":"e","id":"j"}]`,
 			200, "", true},
 	} {
 		status, got, header := doRequest(h, "POST", row.path, row.body, "Idempotency-Key", "k")

@@ -46,20 +46,23 @@ type queryParameter struct {
 // consistencyParam is the query parameter that requests a stale read.
 var consistencyParam = queryParameter{
 	name: "consistency", schema: stringOf("stale"), allowedValue: "stale",
-	description: "Set to 'stale' to read this node's local state, even without a quorum. The response reports the age of the data.",
+	description: "Set to 'stale' to read this node's local state, even without a quorum. " +
+		"The response reports the age of the data.",
 }
 
 // hiddenParam is the query parameter that gives access to hidden names. See naming.HiddenPrefix.
 var hiddenParam = queryParameter{
 	name: "hidden", schema: &huma.Schema{Type: huma.TypeBoolean},
-	description: "For Quipu's own tools: accept hidden names, which start with U+0001 and hold usage history, quotas and " +
-		"deduplication records. Requires the admin permission for every tenant in the batch.",
+	description: "For Quipu's own tools: accept hidden names, " +
+		"which start with U+0001 and hold usage history, quotas and deduplication records. " +
+		"Requires the admin permission for every tenant in the batch.",
 }
 
 // int64Param is valid on every /v1 route, so routes do not list it.
 var int64Param = queryParameter{
 	name: "int64", schema: stringOf("string"),
-	description: "Set to 'string' to receive numbers as strings, which no JSON parser rounds. The status of a problem remains a number.",
+	description: "Set to 'string' to receive numbers as strings, which no JSON parser rounds. " +
+		"The status of a problem remains a number.",
 }
 
 // Query parameters of the list routes.
@@ -67,9 +70,13 @@ var (
 	prefixParam = queryParameter{name: "prefix", schema: stringOf(), description: "Return only names with this prefix."}
 	limitParam  = queryParameter{
 		name: "limit", description: "Maximum entries per page.",
-		schema: &huma.Schema{Type: huma.TypeInteger, Minimum: new(1.0), Maximum: new(float64(limit.ListPage)), Default: defaultPageSize},
+		schema: &huma.Schema{
+			Type: huma.TypeInteger, Minimum: new(1.0), Maximum: new(float64(limit.ListPage)), Default: defaultPageSize,
+		},
 	}
-	cursorParam = queryParameter{name: "cursor", schema: matching(base64Pattern), description: "Cursor returned with the previous page."}
+	cursorParam = queryParameter{
+		name: "cursor", schema: matching(base64Pattern), description: "Cursor returned with the previous page.",
+	}
 )
 
 // The query parameters that each type of route accepts.
@@ -148,14 +155,15 @@ func (s *Server) newHandler(table []route) http.Handler {
 		mux.Handle(pattern, s.withClusterCheck(s.gatekeeper.withAccessCheck(r.rule, r.id, handler)))
 		uncounted[pattern] = r.monitoring
 	}
-	unmatched := s.gatekeeper.withAccessCheck(auth.AnyToken, "unknown", func(w http.ResponseWriter, r *http.Request) error {
+	reject := func(w http.ResponseWriter, r *http.Request) error {
 		p := unmatchedProblem(w, r, mux)
 		if mayBeErrorPage(r) {
 			p.Type = "about:blank" // clients then treat it as the gateway's own response
 			p.Outcome = quipu.Unknown.String()
 		}
 		return p
-	})
+	}
+	unmatched := s.gatekeeper.withAccessCheck(auth.AnyToken, "unknown", reject)
 	mux.HandleFunc("/", func(w http.ResponseWriter, r *http.Request) {
 		if !serveSlashName(w, r, mux) {
 			unmatched.ServeHTTP(w, r)

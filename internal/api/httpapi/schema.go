@@ -65,7 +65,9 @@ func matching(pattern string) *huma.Schema {
 
 // when returns the rule that an object satisfies then if its field has one of the values.
 func when(field string, values []string, then object) object {
-	return object{"if": object{"required": []string{field}, "properties": object{field: object{"enum": values}}}, "then": then}
+	return object{
+		"if": object{"required": []string{field}, "properties": object{field: object{"enum": values}}}, "then": then,
+	}
 }
 
 func requires(field string) object { return object{"required": []string{field}} }
@@ -140,7 +142,9 @@ type numberSchema struct{}
 // Schema implements huma.SchemaProvider.
 func (numberSchema) Schema(huma.Registry) *huma.Schema {
 	// The bounds in huma.Schema are floats, which would be rounded.
-	return &huma.Schema{Type: huma.TypeNumber, Extensions: object{"minimum": int64(math.MinInt64), "exclusiveMaximum": uint64(1 << 63)}}
+	return &huma.Schema{
+		Type: huma.TypeNumber, Extensions: object{"minimum": int64(math.MinInt64), "exclusiveMaximum": uint64(1 << 63)},
+	}
 }
 
 // decimalPattern matches the syntax that quipu.RoundDecimal accepts.

@@ -40,7 +40,8 @@ type scrapeAPI struct {
 // withGzip compresses the text of a scrape if the client accepts that.
 func withGzip(next handlerFunc) handlerFunc {
 	compress, err := gzhttp.NewWrapper(
-		gzhttp.CompressionLevel(gzip.BestSpeed), gzhttp.EnableZstd(false), gzhttp.MinSize(0), gzhttp.ContentTypes([]string{"text/plain"}))
+		gzhttp.CompressionLevel(gzip.BestSpeed), gzhttp.EnableZstd(false), gzhttp.MinSize(0),
+		gzhttp.ContentTypes([]string{"text/plain"}))
 	if err != nil {
 		panic("httpapi: configure gzip: " + err.Error()) // the input is static, so tests catch this
 	}
@@ -95,7 +96,8 @@ func (a scrapeAPI) parseScrape(r *http.Request) (scrape.Request, error) {
 		text := q.Get(maxIdleParam.name)
 		d, err := model.ParseDuration(text)
 		if err != nil || !maxIdlePattern.MatchString(text) {
-			return req, quipu.Invalid(maxIdleParam.name, "must be a positive integer and a unit, up to 9999s, 9999m, 999h or 99d, not %.64q", text)
+			return req, quipu.Invalid(maxIdleParam.name,
+				"must be a positive integer and a unit, up to 9999s, 9999m, 999h or 99d, not %.64q", text)
 		}
 		req.MaxIdle = time.Duration(d)
 	}

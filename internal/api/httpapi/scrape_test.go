@@ -20,7 +20,9 @@ import (
 func TestScrapeEncodings(t *testing.T) {
 	s := newSecuredServer(t, authtest.New(t), nil)
 	const want = "# TYPE c untyped\nc 0\n# TYPE s gauge\ns 1\n"
-	for accept, encoding := range map[string]string{"": "", "gzip": "gzip", "zstd, gzip;q=0.5": "gzip", "gzip;q=0": "", "br": ""} {
+	for accept, encoding := range map[string]string{
+		"": "", "gzip": "gzip", "zstd, gzip;q=0.5": "gzip", "gzip;q=0": "", "br": "",
+	} {
 		status, body, header := s.do("read-t", "GET", "/v1/tenants/t/metrics", "", "Accept-Encoding", accept)
 		if encoding == "gzip" {
 			r, err := gzip.NewReader(strings.NewReader(body))
@@ -52,7 +54,8 @@ func TestScrapeParameters(t *testing.T) {
 			t.Errorf("%s: got %d %s", query, status, body)
 		}
 	}
-	if status, body, _ := s.do("read-t", "GET", "/v1/tenants/t/metrics?prefix=s", ""); status != 200 || body != "# TYPE s gauge\ns 1\n" {
+	status, body, _ := s.do("read-t", "GET", "/v1/tenants/t/metrics?prefix=s", "")
+	if status != 200 || body != "# TYPE s gauge\ns 1\n" {
 		t.Errorf("prefix: got %d %s", status, body)
 	}
 }

@@ -224,8 +224,8 @@ func (s *Server) Stats() Stats {
 	c := &s.stats
 	return Stats{
 		Requests: c.requests.Load(), ClientErrors: c.clientErrors.Load(), ServerErrors: c.serverErrors.Load(),
-		Microseconds: c.micros.Load(), BytesIn: c.bytesIn.Load(), BytesOut: c.bytesOut.Load(), OtherCluster: c.otherCluster.Load(),
-		Shed: s.limiter.Rejected(), DelayedAccepts: c.delayedAccepts.Load(),
+		Microseconds: c.micros.Load(), BytesIn: c.bytesIn.Load(), BytesOut: c.bytesOut.Load(),
+		OtherCluster: c.otherCluster.Load(), Shed: s.limiter.Rejected(), DelayedAccepts: c.delayedAccepts.Load(),
 	}
 }
 

@@ -106,7 +106,9 @@ const peekedBytes = len("PRI * HTTP/2.0")
 // TestHeaderLimit checks that a header at the size limit is accepted and a larger header is rejected.
 func TestHeaderLimit(t *testing.T) {
 	addr, _ := startServer(t, Config{})
-	for size, want := range map[int]int{limit.HeaderBytes: 200, limit.HeaderBytes + peekedBytes + 1: http.StatusRequestHeaderFieldsTooLarge} {
+	for size, want := range map[int]int{
+		limit.HeaderBytes: 200, limit.HeaderBytes + peekedBytes + 1: http.StatusRequestHeaderFieldsTooLarge,
+	} {
 		c := dial(t, addr)
 		header := "GET /health HTTP/1.1\r\nHost: x\r\nX-Long: "
 		io.WriteString(c, header+strings.Repeat("x", size-len(header)-len("\r\n\r\n"))+"\r\n\r\n")

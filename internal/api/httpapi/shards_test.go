@@ -42,7 +42,8 @@ func (s shardedServer) post(path, body string, status int, want string, header .
 func (s shardedServer) checkCounts(want ...int) {
 	s.t.Helper()
 	for i, n := range want {
-		if _, got, _ := doRequest(s.handler, "GET", fmt.Sprintf("/items/t%d/count", i), ""); got != fmt.Sprintf(`{"count":%d}`, n) {
+		_, got, _ := doRequest(s.handler, "GET", fmt.Sprintf("/items/t%d/count", i), "")
+		if got != fmt.Sprintf(`{"count":%d}`, n) {
 			s.t.Errorf("tenant t%d: got %s, want %d items", i, got, n)
 		}
 	}
@@ -66,7 +67,8 @@ const (
 func TestShardedAtomicLimits(t *testing.T) {
 	s := newShardedServer(t)
 	s.post("/v1/batch?atomic=true", itemArray(addItemFormat, 2, 2), 422, `limited to one tenant`)
-	s.post("/v1/batch?atomic=true", `[{"op":"add","name":"items","tenant":"t0"},{"op":"get","name":"a","tenant":"t4"}]`, 422, `not_applied`)
+	s.post("/v1/batch?atomic=true",
+		`[{"op":"add","name":"items","tenant":"t0"},{"op":"get","name":"a","tenant":"t4"}]`, 422, `not_applied`)
 	s.post("/v1/batch?atomic=true", itemArray(addItemFormat, 1000, 1), 413, `524288`)
 	s.post("/v1/tenants/t0/sets/items/items", `{"items":`+itemArray(`%[1]q`, 1000, 1)+`}`, 413, `524288`)
 	s.checkCounts(0, 0)
@@ -75,7 +77,9 @@ func TestShardedAtomicLimits(t *testing.T) {
 }
 
 func TestShardedBatchOutcomes(t *testing.T) {
-	for fault, outcome := range map[memstore.Fault]string{memstore.FailBefore: "not_applied", memstore.LoseResult: "unknown"} {
+	for fault, outcome := range map[memstore.Fault]string{
+		memstore.FailBefore: "not_applied", memstore.LoseResult: "unknown",
+	} {
 		s := newShardedServer(t)
 		s.Inject(0, fault)
 		status, body, header := doRequest(s.handler, "POST", "/v1/batch", itemArray(addItemFormat, 2, 2))
@@ -122,6 +126,7 @@ func TestShardedItems(t *testing.T) {
 	// In tenant t5, the name is taken by a counter.
 	s.post("/v1/batch", `[{"op":"add","name":"items","tenant":"t5"}]`, 200, `"applied"`)
 	s.post("/items", `[{"id":"a","tenant":"t5"}]`, 409, `"outcome":"not_applied"`)
-	s.post("/items", `[{"id":"a","tenant":"t5"},{"id":"a","tenant":"t0"}]`, 504, `\"t5\" failed with wrong-kind; a retry will fail`)
+	s.post("/items", `[{"id":"a","tenant":"t5"},{"id":"a","tenant":"t0"}]`, 504,
+		`\"t5\" failed with wrong-kind; a retry will fail`)
 	s.checkCounts(2001)
 }

@@ -83,7 +83,8 @@ func TestStaleReads(t *testing.T) {
 	} {
 		status, body, header := doRequest(h, "POST", "/v1/batch"+row.query, row.body)
 		if status != row.status || !strings.Contains(body, row.want) || header.Get("Age") != row.age {
-			t.Errorf("batch %s %s: got %d %s %v, want %d %s with Age %q", row.query, row.body, status, body, header, row.status, row.want, row.age)
+			t.Errorf("batch %s %s: got %d %s %v, want %d %s with Age %q",
+				row.query, row.body, status, body, header, row.status, row.want, row.age)
 		}
 	}
 }

@@ -90,7 +90,8 @@ func TestNameLimit(t *testing.T) {
 		{"GET", "/v1/tenants/a/counters/c", "", 200, `"value":2`},
 		{"GET", "/v1/tenants/a/counters/new", "", 404, "not-found"},
 	} {
-		if status, body, _ := doRequest(h, row.method, row.path, row.body); status != row.status || !strings.Contains(body, row.want) {
+		status, body, _ := doRequest(h, row.method, row.path, row.body)
+		if status != row.status || !strings.Contains(body, row.want) {
 			t.Errorf("%v: got %d %s", row, status, body)
 		}
 	}

@@ -11,8 +11,9 @@ import (
 	"github.com/quipudb/quipu/internal/wire"
 )
 
-// This file defines the bodies of the routes in nameAPI. The same types are used for encoding, decoding and the schemas in
-// /openapi.json. Embedded types must be exported, because huma ignores the fields of unexported embedded types.
+// This file defines the bodies of the routes in nameAPI. The same types are used for encoding,
+// decoding and the schemas in /openapi.json. Embedded types must be exported, because huma ignores
+// the fields of unexported embedded types.
 
 type addJSON struct {
 	Delta       *wire.Number `json:"delta,omitempty" doc:"Amount to add (default 1)."`

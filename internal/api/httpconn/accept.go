@@ -135,8 +135,9 @@ func (l *pacedListener) setRecent(overloaded bool) {
 	}
 }
 
-// sample observes the process for targetLatency, and returns the next value of maxBusy. The process is short of CPU if a
-// goroutine that only sleeps loses a third of that time, whether to other goroutines, other processes or a CPU quota.
+// sample observes the process for targetLatency, and returns the next value of maxBusy. The process
+// is short of CPU if a goroutine that only sleeps loses a third of that time, whether to other
+// goroutines, other processes or a CPU quota.
 func (l *pacedListener) sample() int64 {
 	start := time.Now()
 	l.finished.Store(0)

@@ -174,8 +174,10 @@ func TestMemoryLimits(t *testing.T) {
 		maxCommands := limit.MultiBytes / (len("ECHO") + 60_000 + 2*argOverhead)
 		got := roundTrip(t, dial(t, addr), "MULTI\r\n"+strings.Repeat(echo, maxCommands+2)+"EXEC")
 		want := "+OK " + strings.Repeat("+QUEUED ", maxCommands) + "-ERR MULTI is limited to 16 MiB of commands "
-		if !strings.HasPrefix(got, want) || !strings.HasSuffix(got, "-EXECABORT Transaction discarded because of previous errors. ") {
-			t.Errorf("MULTI of %d commands: got a reply ending in %q, want a size error and EXECABORT", maxCommands+2, got[max(0, len(got)-200):])
+		if !strings.HasPrefix(got, want) ||
+			!strings.HasSuffix(got, "-EXECABORT Transaction discarded because of previous errors. ") {
+			t.Errorf("MULTI of %d commands: got a reply ending in %q, want a size error and EXECABORT",
+				maxCommands+2, got[max(0, len(got)-200):])
 		}
 	})
 }

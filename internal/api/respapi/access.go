@@ -17,7 +17,8 @@ import (
 const (
 	errNoAuth      = "NOAUTH Authentication required."
 	errHelloNoAuth = "NOAUTH HELLO must be called with the client already authenticated, otherwise the " +
-		"HELLO AUTH <user> <pass> option can be used to authenticate the client and select the RESP protocol version at the same time"
+		"HELLO AUTH <user> <pass> option can be used to authenticate the client and select " +
+		"the RESP protocol version at the same time"
 	errWrongPass = "WRONGPASS invalid username-password pair or user is disabled."
 	errAuthOff   = "ERR AUTH <password> called without any password configured for the default user. " +
 		"Are you sure your configuration is correct?"

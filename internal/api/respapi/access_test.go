@@ -26,18 +26,21 @@ var accessCases = map[authtest.Allowed][]string{
 	authtest.Everyone: {"auth wrong", "hello 2 auth user wrong", "reset", "quit"},
 	authtest.ValidTokens: {
 		"hello 2", "ping", "echo x", "time", "multi", "exec", "discard", "unwatch", "readonly", "readwrite", "quipu.age",
-		"client list", "client setname n", "config get save", "command count", "select 0", "info", "latency latest", "slowlog len",
+		"client list", "client setname n", "config get save", "command count", "select 0",
+		"info", "latency latest", "slowlog len",
 	},
 	authtest.Readers: {
 		"get k", "mget k j", "exists k", "touch k", "type k", "ttl k", "pttl k", "expiretime k", "pexpiretime k", "scard s",
 		"sismember s a", "smismember s a b", "smembers s", "sscan s 0", "scan 0", "keys *", "randomkey", "dbsize", "watch k",
 		"select t", "strlen k", "hget h f", "hmget h f g", "hexists h f", "hstrlen h f", "hlen h", "hgetall h", "hkeys h",
-		"hvals h", "hscan h 0", "eval return 1 k", "eval_ro return 0", "evalsha " + noDigest + " 0", "evalsha_ro " + noDigest + " 0",
+		"hvals h", "hscan h 0", "eval return 1 k", "eval_ro return 0", "evalsha " + noDigest + " 0",
+		"evalsha_ro " + noDigest + " 0",
 		"script load return", "script exists x", "script kill",
 	},
 	authtest.Writers: {
 		"incr k", "decr k", "incrby k 1", "decrby k 1", "increx k", "set k 1", "setnx k 1", "setex k 9 1", "psetex k 9 1",
-		"getset k 1", "getdel k", "getex k persist", "mset k 1", "msetnx k 1", "del k", "unlink k", "expire k 9", "pexpire k 9",
+		"getset k 1", "getdel k", "getex k persist", "mset k 1", "msetnx k 1", "del k",
+		"unlink k", "expire k 9", "pexpire k 9",
 		"expireat k 9", "pexpireat k 9", "persist k", "sadd s a", "srem s a", "quipu.once a incr k",
 		"incrbyfloat k 1", "rename k j", "renamenx k j", "hset h f 1", "hmset h f 1", "hsetnx h f 1", "hincrby h f 1",
 		"hincrbyfloat h f 1", "hdel h f", "quipu.once e eval return 0", "script flush",
@@ -86,7 +89,9 @@ type securedServer struct {
 
 func startSecuredServer(t *testing.T, portable bool) securedServer {
 	s := securedServer{Fixture: authtest.New(t), calls: new(atomic.Int64)}
-	s.addr, _ = startServer(t, portable, func(cfg *Config) { cfg.Auth, cfg.Backend = s.Guard, spyBackend{cfg.Backend, s.calls} })
+	s.addr, _ = startServer(t, portable, func(cfg *Config) {
+		cfg.Auth, cfg.Backend = s.Guard, spyBackend{cfg.Backend, s.calls}
+	})
 	return s
 }
 
@@ -138,7 +143,8 @@ func TestAccessMatrix(t *testing.T) {
 			delete(untested, name)
 			for _, caller := range authtest.Everyone.Names() {
 				s.checkAccess(t, c, call, caller, allowed)
-				if allowed != authtest.Everyone && allowed != authtest.ValidTokens && (!table[name].isBarrier() || table[name].runsInCall()) {
+				if allowed != authtest.Everyone && allowed != authtest.ValidTokens &&
+					(!table[name].isBarrier() || table[name].runsInCall()) {
 					s.checkAccess(t, c, "multi; "+call+"; exec", caller, allowed)
 				}
 			}
@@ -179,11 +185,13 @@ func (s securedServer) checkAccess(t *testing.T, c net.Conn, call, caller string
 	isAdmin := allowed == authtest.TenantAdmins || allowed == authtest.ClusterAdmins
 	switch {
 	case allowed.Has(caller):
-		failed := strings.Contains(got, "-ERR") && !strings.HasSuffix(got, "without MULTI") && !strings.HasSuffix(got, errNoSuchKey)
+		failed := strings.Contains(got, "-ERR") && !strings.HasSuffix(got, "without MULTI") &&
+			!strings.HasSuffix(got, errNoSuchKey)
 		if noAuth || noPerm || failed {
 			t.Errorf("%s as %s: got %q, want success", call, caller, got)
 		}
-		audited := strings.Count(log, "admin action") == 1 && strings.Contains(log, " token="+caller) && strings.Contains(log, "result=ok")
+		audited := strings.Count(log, "admin action") == 1 && strings.Contains(log, " token="+caller) &&
+			strings.Contains(log, "result=ok")
 		if audited != isAdmin {
 			t.Errorf("%s as %s: got log %q, want an audit record = %v", call, caller, log, isAdmin)
 		}
@@ -215,7 +223,10 @@ func TestAccessScripts(t *testing.T) {
 		},
 		"the order of tenants has no effect": {
 			{"auth $write-t", "+OK", change(auth.Write, "other", "t")},
-			{"incr k; reset; auth $write-t; incr k; select 0", ":1 +RESET +OK -NOPERM -NOPERM", change(auth.Write, "other", "default")},
+			{
+				"incr k; reset; auth $write-t; incr k; select 0", ":1 +RESET +OK -NOPERM -NOPERM",
+				change(auth.Write, "other", "default"),
+			},
 			{"reset; auth $write-t; incr j; select default; get j", "+RESET +OK :1 +OK $1 1", nil}, inTenants(1, 0),
 		},
 		"writes after a denied SELECT": {
@@ -234,26 +245,36 @@ func TestAccessScripts(t *testing.T) {
 			{"auth $read-t; multi; select t; incr k; exec", "+OK +OK +QUEUED +QUEUED -EXECABORT", nil}, inTenants(1, 0),
 		},
 		"pipeline across tokens": {
-			{"incr k; auth $write-t; incr k; auth $write-other; incr k; reset; incr k", "-NOAUTH +OK :1 +OK :1 +RESET -NOAUTH", nil},
+			{
+				"incr k; auth $write-t; incr k; auth $write-other; incr k; reset; incr k",
+				"-NOAUTH +OK :1 +OK :1 +RESET -NOAUTH", nil,
+			},
 			inTenants(1, 1),
 		},
-		"a named tenant stays selected": {{"auth $write-t; select t; auth $write-other; incr k", "+OK +OK +OK -NOPERM", nil}, inTenants(0, 0)},
+		"a named tenant stays selected": {
+			{"auth $write-t; select t; auth $write-other; incr k", "+OK +OK +OK -NOPERM", nil}, inTenants(0, 0),
+		},
 		"a malformed login keeps the token": {
 			{"auth $write-t; auth a b c; hello 2 auth u $write-other bad; incr k", "+OK -ERR -ERR :1", nil},
 			inTenants(1, 0),
 		},
-		"misplaced secrets": {{"$admin-all; auht $admin-all; auth $write-t; select $admin-all", "-NOAUTH -NOAUTH +OK -NOPERM", nil}},
+		"misplaced secrets": {
+			{"$admin-all; auht $admin-all; auth $write-t; select $admin-all", "-NOAUTH -NOAUTH +OK -NOPERM", nil},
+		},
 		"revoked during MULTI": {
 			{"auth $write-t; multi; incr k; select t", "+OK +OK +QUEUED +QUEUED", revoke},
 			{"exec; incr k", "-EXECABORT -NOAUTH", nil}, inTenants(0, 0),
 		},
-		"revoked before DISCARD": {{"auth $write-t; multi; incr k", "+OK +OK +QUEUED", revoke}, {"discard", "-NOAUTH", nil}, inTenants(0, 0)},
+		"revoked before DISCARD": {
+			{"auth $write-t; multi; incr k", "+OK +OK +QUEUED", revoke}, {"discard", "-NOAUTH", nil}, inTenants(0, 0),
+		},
 		"demoted during MULTI": {
 			{"auth $write-t; multi; get k; incr k", "+OK +OK +QUEUED +QUEUED", change(auth.Read, "t")},
 			{"exec; exists k", "-EXECABORT :0", nil},
 		},
 		"tenant replaced": {
-			{"auth $write-t", "+OK", change(auth.Write, "other")}, {"incr k; select 0; incr k", "-NOPERM +OK :1", nil}, inTenants(0, 1),
+			{"auth $write-t", "+OK", change(auth.Write, "other")},
+			{"incr k; select 0; incr k", "-NOPERM +OK :1", nil}, inTenants(0, 1),
 		},
 		"SELECT in MULTI": {
 			{
@@ -264,10 +285,12 @@ func TestAccessScripts(t *testing.T) {
 		},
 		"login in MULTI": {
 			{"auth $write-t; multi; auth $write-other; incr k; exec", "+OK +OK +QUEUED +QUEUED -EXECABORT", nil},
-			{"multi; incr k; hello 2 auth u $write-other; exec; dbsize", "+OK +QUEUED +QUEUED -EXECABORT :0", nil}, inTenants(0, 0),
+			{"multi; incr k; hello 2 auth u $write-other; exec; dbsize", "+OK +QUEUED +QUEUED -EXECABORT :0", nil},
+			inTenants(0, 0),
 		},
 		"login after WATCH": {
-			{"auth $write-t; watch k; auth $write-other; multi; incr k; exec", "+OK +OK +OK +OK +QUEUED -EXECABORT", nil}, inTenants(0, 0),
+			{"auth $write-t; watch k; auth $write-other; multi; incr k; exec", "+OK +OK +OK +OK +QUEUED -EXECABORT", nil},
+			inTenants(0, 0),
 		},
 		"request IDs belong to a tenant": {
 			{"auth $write-t; quipu.once id replayed incrby k 7", "+OK *2 :0 :7", nil},
@@ -329,7 +352,8 @@ func TestTenantLearnsNothing(t *testing.T) {
 	s.send(t, dial(t, s.addr), "auth $admin-all; incr k; select 1; incr k")
 	cursor := strings.Fields(page)[5]
 
-	got := s.send(t, c, "hello 3 auth u $admin-t; info; info everything; client list; dbsize; keys *; randomkey; config get *")
+	got := s.send(t, c,
+		"hello 3 auth u $admin-t; info; info everything; client list; dbsize; keys *; randomkey; config get *")
 	for _, leak := range []string{"hidden", "other", "keys=", "connected_clients", "total_", "used_", "-NO"} {
 		if strings.Contains(got, leak) {
 			t.Errorf("got %q, which contains %q", got, leak)
@@ -358,9 +382,12 @@ func TestUnauthenticatedLimits(t *testing.T) {
 		s := startSecuredServer(t, portable)
 		large := "*2\r\n$6\r\nselect\r\n$20000\r\n" + strings.Repeat("x", 20000) + "\r\n"
 		for input, want := range map[string]string{
-			"*11\r\n":                                                     "-ERR Protocol error: unauthenticated multibulk length\r\n",
-			"*2\r\n$4\r\nauth\r\n$16385\r\n":                              "-ERR Protocol error: unauthenticated bulk length\r\n",
-			s.expand("auth $read-t; reset") + large:                       "+OK\r\n+RESET\r\n-ERR Protocol error: unauthenticated bulk length\r\n",
+			"*11\r\n": "-ERR Protocol error: " +
+				"unauthenticated multibulk length\r\n",
+			"*2\r\n$4\r\nauth\r\n$16385\r\n": "-ERR Protocol error: " +
+				"unauthenticated bulk length\r\n",
+			s.expand("auth $read-t; reset") + large: "+OK\r\n+RESET\r\n" +
+				"-ERR Protocol error: unauthenticated bulk length\r\n",
 			s.expand("auth $read-t") + large + "quit\r\n":                 "+OK\r\n-ERR invalid DB index\r\n+OK\r\n",
 			"POST / HTTP/1.1\r\n" + s.expand("auth $admin-all; flushall"): "",
 		} {
@@ -380,7 +407,8 @@ func TestFlushAudit(t *testing.T) {
 		s := startSecuredServer(t, portable)
 		c := dial(t, s.addr)
 		record := func(action, target, token, result string) string {
-			return fmt.Sprintf("action=%s target=%s token=%s client=%s result=%s\n", action, target, token, c.LocalAddr(), result)
+			return fmt.Sprintf("action=%s target=%s token=%s client=%s result=%s\n",
+				action, target, token, c.LocalAddr(), result)
 		}
 		expect := func(want ...string) {
 			t.Helper()

@@ -59,7 +59,8 @@ func TestAsyncCompletion(t *testing.T) {
 				c.Close() // or Shutdown would wait for halfCloseTimeout
 				value, err := strconv.ParseInt(strings.Fields(got)[1], 10, 64)
 				if err != nil || value < sent.Load() || value > sent.Load()+int64(clients*reconnects) {
-					t.Errorf("got total %q, want %d acknowledged adds plus at most %d unacknowledged", got, sent.Load(), clients*reconnects)
+					t.Errorf("got total %q, want %d acknowledged adds plus at most %d unacknowledged",
+						got, sent.Load(), clients*reconnects)
 				}
 				if err := s.Shutdown(context.Background()); err != nil || s.Stats().Connections != 0 {
 					t.Errorf("after Shutdown: got %d connections and error %v, want 0 and nil", s.Stats().Connections, err)

@@ -168,10 +168,22 @@ func newCommandTable() commandTable {
 		{name: "flushdb", arity: -1, rule: auth.TenantAdmin, flags: cmdWrite, control: planFlushDB},
 		{name: "flushall", arity: -1, rule: auth.ClusterAdmin, flags: cmdWrite, control: planFlushAll},
 		{name: "eval", arity: -3, rule: auth.TenantRead, flags: cmdWrite | cmdScript, control: planEval(procEval, mayWrite)},
-		{name: "evalsha", arity: -3, rule: auth.TenantRead, flags: cmdWrite | cmdScript, control: planEval(procEvalSHA, mayWrite)},
-		{name: "eval_ro", arity: -3, rule: auth.TenantRead, flags: cmdRead | cmdScript, control: planEval(procEval, readOnlyScript)},
-		{name: "evalsha_ro", arity: -3, rule: auth.TenantRead, flags: cmdRead | cmdScript, control: planEval(procEvalSHA, readOnlyScript)},
-		{name: "script", arity: -2, rule: auth.TenantRead, subRules: map[string]auth.Rule{"flush": auth.TenantWrite}, control: planScript},
+		{
+			name: "evalsha", arity: -3, rule: auth.TenantRead, flags: cmdWrite | cmdScript,
+			control: planEval(procEvalSHA, mayWrite),
+		},
+		{
+			name: "eval_ro", arity: -3, rule: auth.TenantRead, flags: cmdRead | cmdScript,
+			control: planEval(procEval, readOnlyScript),
+		},
+		{
+			name: "evalsha_ro", arity: -3, rule: auth.TenantRead, flags: cmdRead | cmdScript,
+			control: planEval(procEvalSHA, readOnlyScript),
+		},
+		{
+			name: "script", arity: -2, rule: auth.TenantRead,
+			subRules: map[string]auth.Rule{"flush": auth.TenantWrite}, control: planScript,
+		},
 		{name: "multi", arity: 1, rule: auth.AnyToken, flags: cmdNoQueue, control: planMulti},
 		{name: "exec", arity: 1, rule: auth.AnyToken, flags: cmdNoQueue, control: planExec},
 		{name: "discard", arity: 1, rule: auth.AnyToken, flags: cmdNoQueue, control: planDiscard},
@@ -190,7 +202,10 @@ func newCommandTable() commandTable {
 		{name: "auth", arity: -2, rule: auth.Public, control: planAuth},
 		{name: "time", arity: 1, rule: auth.AnyToken, plan: planTime},
 		{name: "client", arity: -2, rule: auth.AnyToken, control: planClient},
-		{name: "config", arity: -2, rule: auth.ClusterAdmin, subRules: map[string]auth.Rule{"get": auth.AnyToken}, run: runConfig},
+		{
+			name: "config", arity: -2, rule: auth.ClusterAdmin,
+			subRules: map[string]auth.Rule{"get": auth.AnyToken}, run: runConfig,
+		},
 		{name: "function", arity: -2, rule: auth.ClusterAdmin, plan: planFunction},
 		{name: "info", arity: -1, rule: auth.AnyToken, run: runInfo},
 		{name: "latency", arity: -2, rule: auth.AnyToken, plan: planLatency},

@@ -41,7 +41,8 @@ func deferTails(t *testing.T, b Backend, allowed func() int) Backend {
 
 func three() int { return 3 }
 
-// TestDeferredCalls checks that deferred scripts run exactly once, in order, and count once toward statistics and rate limits.
+// TestDeferredCalls checks that deferred scripts run exactly once, in order, and count once toward
+// statistics and rate limits.
 func TestDeferredCalls(t *testing.T) {
 	const incr = `EVAL "return redis.call('incr','n')" 1 n` + "\r\n"
 	var send, want strings.Builder
@@ -63,7 +64,8 @@ func TestDeferredCalls(t *testing.T) {
 			case 1:
 				add("SMEMBERS s\r\n", "*0 ")
 			case 2:
-				add("MULTI\r\n"+strings.Repeat(incr, 5)+"EXEC\r\n", "+OK "+strings.Repeat("+QUEUED ", 5)+"*5 "+next()+next()+next()+next()+next())
+				add("MULTI\r\n"+strings.Repeat(incr, 5)+"EXEC\r\n",
+					"+OK "+strings.Repeat("+QUEUED ", 5)+"*5 "+next()+next()+next()+next()+next())
 			case 3:
 				add(fmt.Sprintf("QUIPU.ONCE k%d REPLAYED %s", n, incr), "*2 :0 "+next())
 			case 4:
@@ -87,7 +89,8 @@ func TestDeferredCalls(t *testing.T) {
 	})
 }
 
-// TestStalledBurstIsResubmitted checks that only progress gives a connection a new deadline and a new place in the queue.
+// TestStalledBurstIsResubmitted checks that only progress gives a connection a new deadline and a
+// new place in the queue.
 func TestStalledBurstIsResubmitted(t *testing.T) {
 	forEachIOModel(t, func(t *testing.T, portable bool) {
 		allowed, resubmitted := []int{0, 0, 1, 0, 1}, make(chan bool, 5)
@@ -111,7 +114,8 @@ func TestStalledBurstIsResubmitted(t *testing.T) {
 	})
 }
 
-// TestDeferredCallsBeforePartialCommand checks that the parser forgets the incomplete command that follows deferred calls.
+// TestDeferredCallsBeforePartialCommand checks that the parser forgets the incomplete command that
+// follows deferred calls.
 func TestDeferredCallsBeforePartialCommand(t *testing.T) {
 	forEachIOModel(t, func(t *testing.T, portable bool) {
 		addr, _ := startServer(t, portable, func(c *Config) { c.Backend = deferTails(t, c.Backend, three) })
@@ -130,8 +134,10 @@ func randomPipeline(r *rand.Rand, n int) (commands []string) {
 	const mix = "return{redis.call('incrby','n',redis.call('incr','m')*ARGV[1]),#ARGV[2]}"
 	sha := digestOf([]byte(mix))
 	others := []string{
-		"INCR m", "GET n", "SELECT 0", "SELECT 1", "HELLO 4", "AUTH x", "SMEMBERS s", "WATCH n", "MULTI", "EXEC", "EXEC", "DISCARD",
-		"SCRIPT FLUSH", "SCRIPT LOAD " + mix, "SCRIPT KILL", "EVALSHA x 0", "EVAL syntax( 0", "EVAL redis.call('incr','m')error() 1 m", "",
+		"INCR m", "GET n", "SELECT 0", "SELECT 1", "HELLO 4", "AUTH x", "SMEMBERS s", "WATCH n",
+		"MULTI", "EXEC", "EXEC", "DISCARD",
+		"SCRIPT FLUSH", "SCRIPT LOAD " + mix, "SCRIPT KILL", "EVALSHA x 0", "EVAL syntax( 0",
+		"EVAL redis.call('incr','m')error() 1 m", "",
 	}
 	for len(commands) < n {
 		for range r.IntN(14) {
@@ -140,7 +146,8 @@ func randomPipeline(r *rand.Rand, n int) (commands []string) {
 				prefix = fmt.Sprintf(prefix, r.IntN(n/4))
 			}
 			call := []string{"EVAL " + mix, "EVALSHA " + string(sha[:])}[r.IntN(2)]
-			commands = append(commands, fmt.Sprintf("%s%s 2 n m %d %s", prefix, call, r.IntN(2)+1, strings.Repeat("x", 1+r.IntN(9)/8*5000)))
+			commands = append(commands,
+				fmt.Sprintf("%s%s 2 n m %d %s", prefix, call, r.IntN(2)+1, strings.Repeat("x", 1+r.IntN(9)/8*5000)))
 		}
 		commands = append(commands, others[r.IntN(len(others))])
 	}
@@ -156,8 +163,8 @@ func randomPipeline(r *rand.Rand, n int) (commands []string) {
 	return commands
 }
 
-// TestRandomDeferrals checks that neither deferrals nor the fragmentation of the input change any reply, even if the client
-// closes its side of the connection while calls wait.
+// TestRandomDeferrals checks that neither deferrals nor the fragmentation of the input change any
+// reply, even if the client closes its side of the connection while calls wait.
 func TestRandomDeferrals(t *testing.T) {
 	t.Parallel()
 	forEachIOModel(t, func(t *testing.T, portable bool) {
@@ -181,7 +188,9 @@ func TestRandomDeferrals(t *testing.T) {
 				return string(replies)
 			}
 			want := run(nil, len(input))
-			got := run(func(c *Config) { c.Backend = deferTails(t, c.Backend, func() int { return deferrals.IntN(4) }) }, 20<<seed)
+			got := run(func(c *Config) {
+				c.Backend = deferTails(t, c.Backend, func() int { return deferrals.IntN(4) })
+			}, 20<<seed)
 			if got != want {
 				t.Fatalf("seed %d: got %q\nwant %q", seed, got, want)
 			}
@@ -212,7 +221,8 @@ func TestRepliesBeforeDeferredCalls(t *testing.T) {
 	})
 }
 
-// TestRevocationWhileDeferred checks that the connection closes if a deferred command exceeds the limits of unauthenticated clients.
+// TestRevocationWhileDeferred checks that the connection closes if a deferred command exceeds the
+// limits of unauthenticated clients.
 func TestRevocationWhileDeferred(t *testing.T) {
 	forEachIOModel(t, func(t *testing.T, portable bool) {
 		tokens := authtest.New(t)

@@ -39,9 +39,11 @@ var codeTexts = map[quipu.Code]string{
 	quipu.CodeNoMajority:   "TRYAGAIN this node cannot reach a majority of the cluster; the command was not applied",
 	quipu.CodeUnknown:      "UNKNOWN the command may have been applied; retry with the same request ID",
 
-	quipu.CodeUnavailable:  "TRYAGAIN this node cannot reach the database or the node that owns the tenant; the command was not applied",
-	quipu.CodeShardStopped: "TRYAGAIN the tenant's shard is stopped because the database lost writes; the command was not applied",
-	quipu.CodeReadOnly:     "TRYAGAIN the node was started with --read-only; the command was not applied",
+	quipu.CodeUnavailable: "TRYAGAIN this node cannot reach the database or the node that owns the tenant; " +
+		"the command was not applied",
+	quipu.CodeShardStopped: "TRYAGAIN the tenant's shard is stopped because the database lost writes; " +
+		"the command was not applied",
+	quipu.CodeReadOnly: "TRYAGAIN the node was started with --read-only; the command was not applied",
 }
 
 func codeText(c quipu.Code) string {

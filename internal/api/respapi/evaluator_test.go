@@ -37,8 +37,10 @@ func TestListingsInCallsAreBounded(t *testing.T) {
 		roundTrip(t, c, fmt.Sprintf("SADD small %d\r\nSADD large %0400d", i, i))
 	}
 	checkPipeline(t, c, `EVAL "return #redis.call('smembers','small')" 1 small`, ":1200")
-	checkPipeline(t, c, "MULTI ; SMEMBERS large ; DEL large ; EXEC ; SCARD large", "*QUEUED -ERR the listings are too large* :1200")
-	checkPipeline(t, c, "MULTI ; DEL large ; "+strings.Repeat("SMEMBERS small ; ", 30)+"EXEC ; SCARD large", "*QUEUED -ERR * 256 KiB* :1200")
+	checkPipeline(t, c, "MULTI ; SMEMBERS large ; DEL large ; EXEC ; SCARD large",
+		"*QUEUED -ERR the listings are too large* :1200")
+	checkPipeline(t, c, "MULTI ; DEL large ; "+strings.Repeat("SMEMBERS small ; ", 30)+"EXEC ; SCARD large",
+		"*QUEUED -ERR * 256 KiB* :1200")
 
 	// A listing that matches nothing costs the script itself almost no steps. Catching the error must not help.
 	for _, pattern := range []string{"x", "*[" + strings.Repeat("x", limit.PatternBytes-3) + "]"} {
@@ -51,7 +53,8 @@ func TestManyDeclaredKeys(t *testing.T) {
 	addr, _ := startServer(t, false /* portable */, nil)
 	keys := strings.Join(strings.Split("abcdefghijklmnopqrst", ""), " ")
 	c := dial(t, addr)
-	checkPipeline(t, c, `EVAL "return {redis.call('incr','t'),redis.pcall('incr','u')}" 20 `+keys, `\*2 :1 -ERR * not declare the key 'u'*`)
+	checkPipeline(t, c, `EVAL "return {redis.call('incr','t'),redis.pcall('incr','u')}" 20 `+keys,
+		`\*2 :1 -ERR * not declare the key 'u'*`)
 	checkPipeline(t, c, `EVAL "return redis.call('get','t')" 20 `+strings.ToUpper(keys), "-ERR * not declare the key 't'*")
 }
 
@@ -59,7 +62,8 @@ func TestManyDeclaredKeys(t *testing.T) {
 func TestUnknownCall(t *testing.T) {
 	e := newTestEvaluator()
 	for _, input := range []string{"", "\x01", "\x01\x00", "\x01\x00\x05a", "\x06\x01", "\x06\x00\x00", "\x7f\x00\x01a"} {
-		if reply, commit := e.Evaluate([]byte("x"), "t", &store.Call{Input: input}, nil); commit || string(reply) != "x-"+errUnknownCall+"\r\n" {
+		reply, commit := e.Evaluate([]byte("x"), "t", &store.Call{Input: input}, nil)
+		if commit || string(reply) != "x-"+errUnknownCall+"\r\n" {
 			t.Errorf("%q: got %q and commit = %v", input, reply, commit)
 		}
 	}
@@ -104,10 +108,13 @@ type counterTx struct{ store.Tx }
 func (counterTx) Do(_ []store.Op, _ bool, results []store.Result) { results[0].Value = quipu.Int(1000) }
 
 func BenchmarkEvaluate(b *testing.B) {
-	const source = "local n = redis.call('INCR', KEYS[1]) if n == 1 then redis.call('EXPIRE', KEYS[1], ARGV[1]) end return n"
+	const source = "local n = redis.call('INCR', KEYS[1]) if n == 1 then redis.call('EXPIRE', " +
+		"KEYS[1], ARGV[1]) end return n"
 	e := newTestEvaluator()
 	call := func(proc procedure, script string) *store.Call {
-		return &store.Call{Names: []string{"key"}, Input: string(appendArgs([]byte{byte(proc), 0}, [][]byte{[]byte(script), []byte("60")}))}
+		return &store.Call{
+			Names: []string{"key"}, Input: string(appendArgs([]byte{byte(proc), 0}, [][]byte{[]byte(script), []byte("60")})),
+		}
 	}
 	reply, _ := e.Evaluate(nil, "t", call(procEval, source), counterTx{})
 	cached := call(procEvalSHA, sha(source))

@@ -14,7 +14,8 @@ func TestMatchGlob(t *testing.T) {
 		{"", "", true}, {"", "a", false}, {"*", "", true}, {"**", "abc", true},
 		{"a*c", "abbc", true}, {"a*c", "ac", true}, {"a*c", "acb", false}, {"*a*b", "xaxbxb", true}, {"*a*b", "xbxa", false},
 		{"a?", "ab", true}, {"a?", "a", false}, {"?*", "", false},
-		{"[a-c]x", "bx", true}, {"[c-a]x", "bx", true}, {"[^a-c]", "d", true}, {"[^a]", "a", false}, {"[\\]]", "]", true}, {"[a", "a", true},
+		{"[a-c]x", "bx", true}, {"[c-a]x", "bx", true}, {"[^a-c]", "d", true}, {"[^a]", "a", false},
+		{"[\\]]", "]", true}, {"[a", "a", true},
 		{"*[ab]", "xxb", true}, {"\\*", "*", true}, {"\\*", "a", false}, {"a\\", "a\\", true},
 	} {
 		if got := matchGlob(row.pattern, row.text); got != row.want {

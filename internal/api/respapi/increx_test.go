@@ -19,9 +19,15 @@ func TestIncrEx(t *testing.T) {
 				"SET a 1 EX 100\r\nINCREX a BYINT 5 UBOUND 3 EX 500\r\nGET a\r\nTTL a",
 				"+OK *2 :1 :0 $1 1 :100 ",
 			},
-			{"out of bounds ignores PERSIST", "SET a 1 EX 100\r\nINCREX a BYINT -5 LBOUND 0 PERSIST\r\nTTL a", "+OK *2 :1 :0 :100 "},
+			{
+				"out of bounds ignores PERSIST", "SET a 1 EX 100\r\nINCREX a BYINT -5 LBOUND 0 PERSIST\r\nTTL a",
+				"+OK *2 :1 :0 :100 ",
+			},
 			{"at the bounds", "INCREX a BYINT 3 UBOUND 3\r\nINCREX a BYINT -6 LBOUND -3", "*2 :3 :3 *2 :-3 :-6 "},
-			{"SATURATE", "INCREX a BYINT 5 UBOUND 3 SATURATE\r\nINCREX a BYINT -9 LBOUND -1 SATURATE\r\nGET a", "*2 :3 :3 *2 :-1 :-4 $2 -1 "},
+			{
+				"SATURATE", "INCREX a BYINT 5 UBOUND 3 SATURATE\r\nINCREX a BYINT -9 LBOUND -1 SATURATE\r\nGET a",
+				"*2 :3 :3 *2 :-1 :-4 $2 -1 ",
+			},
 			{"SATURATE from beyond a bound", "SET a -50\r\nINCREX a BYINT -5 LBOUND 0 SATURATE", "+OK *2 :0 :50 "},
 			{"SATURATE sets the TTL", "INCREX a BYINT 5 UBOUND 3 SATURATE EX 100\r\nTTL a", "*2 :3 :3 :100 "},
 			{
@@ -58,7 +64,9 @@ func TestIncrEx(t *testing.T) {
 				"INCREX a EX 0\r\nINCREX a PX -1",
 				"-ERR invalid expire time in 'increx' command -ERR invalid expire time in 'increx' command ",
 			},
-			{"conflicting expiry options", "INCREX a EX 1 PX 1\r\nINCREX a EX 1 PERSIST", "-ERR syntax error -ERR syntax error "},
+			{
+				"conflicting expiry options", "INCREX a EX 1 PX 1\r\nINCREX a EX 1 PERSIST", "-ERR syntax error -ERR syntax error ",
+			},
 			{"ENX without a TTL", "INCREX a ENX\r\nINCREX a PERSIST ENX", "-ERR syntax error -ERR syntax error "},
 			{
 				"missing option value",
@@ -69,7 +77,8 @@ func TestIncrEx(t *testing.T) {
 			{"BYFLOAT", "INCREX a BYFLOAT 1.5\r\nINCREX a BYFLOAT -2.5", "*2 $3 1.5 $3 1.5 *2 $2 -1 $4 -2.5 "},
 			{
 				"BYFLOAT with bounds",
-				"INCREX a UBOUND 1.25 BYFLOAT 1.5\r\nINCREX a UBOUND 1.25 BYFLOAT 1.5 SATURATE\r\nINCREX a BYFLOAT -2 LBOUND .5 SATURATE",
+				"INCREX a UBOUND 1.25 BYFLOAT 1.5\r\nINCREX a UBOUND 1.25 BYFLOAT 1.5 SATURATE\r\n" +
+					"INCREX a BYFLOAT -2 LBOUND .5 SATURATE",
 				"*2 $1 0 $1 0 *2 $4 1.25 $4 1.25 *2 $3 0.5 $5 -0.75 ",
 			},
 			{

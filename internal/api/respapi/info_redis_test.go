@@ -23,7 +23,8 @@ func TestIntrospectionMatchesRedis(t *testing.T) {
 	ownField := regexp.MustCompile(`^(quipu_\w+:|os:|tenant=)`)
 	for _, command := range []string{
 		"SELECT 2\r\nINCR a", "INFO", "INFO all", "INFO keyspace memory", "INFO nothing", "CLIENT INFO", "CLIENT LIST",
-		"CONFIG GET databases", "CONFIG GET maxclients", "LATENCY LATEST", "SLOWLOG LEN", "HELLO 3", "INFO cpu", "CLIENT INFO",
+		"CONFIG GET databases", "CONFIG GET maxclients", "LATENCY LATEST", "SLOWLOG LEN",
+		"HELLO 3", "INFO cpu", "CLIENT INFO",
 	} {
 		got, want := shapes(roundTrip(t, quipuConn, command)), shapes(roundTrip(t, redisConn, command))
 		rest := want

@@ -51,16 +51,25 @@ func TestLimits(t *testing.T) {
 			},
 			{"key with a control character", bulks("INCR", "a\x00b"), "-ERR invalid key: ", false},
 			{"member at the limit", bulks("SADD", "s", name(512)), ":1\r\n", false},
-			{"member over the limit", bulks("SADD", "s", name(513)), "-ERR invalid member: has 513 bytes: the limit is 512\r\n", false},
+			{
+				"member over the limit", bulks("SADD", "s", name(513)),
+				"-ERR invalid member: has 513 bytes: the limit is 512\r\n", false,
+			},
 			{"field at the limit", bulks("HSET", "h", name(512), "1"), ":1\r\n", false},
-			{"field over the limit", bulks("HGET", "h", name(513)), "-ERR invalid field: has 513 bytes: the limit is 512\r\n", false},
+			{
+				"field over the limit", bulks("HGET", "h", name(513)),
+				"-ERR invalid field: has 513 bytes: the limit is 512\r\n", false,
+			},
 			{"member with invalid UTF-8", bulks("SADD", "s", "\xff"), "-ERR invalid member: is not valid UTF-8\r\n", false},
 			{"unknown command with invalid UTF-8", bulks("\xff\xfe\r\n", "\xff"), "-ERR unknown command '", false},
 			{"tenant at the limit", bulks("SELECT", name(512)), "+OK\r\n", false},
 			{"tenant over the limit", bulks("SELECT", name(513)), "-ERR invalid DB index\r\n", false},
 			{"database at the limit", bulks("SELECT", "999999"), "+OK\r\n", false},
 			{"database over the limit", bulks("SELECT", "1000000"), "-ERR DB index is out of range\r\n", false},
-			{"bulk string at the limit", bulks("ECHO", name(limit.CommandBytes-100)), fmt.Sprintf("$%d\r\n", limit.CommandBytes-100), false},
+			{
+				"bulk string at the limit", bulks("ECHO", name(limit.CommandBytes-100)),
+				fmt.Sprintf("$%d\r\n", limit.CommandBytes-100), false,
+			},
 			{
 				"bulk string over the limit",
 				fmt.Sprintf("*2\r\n$4\r\nECHO\r\n$%d\r\n", limit.CommandBytes+1),
@@ -68,43 +77,64 @@ func TestLimits(t *testing.T) {
 				true,
 			},
 			{"arguments at the limit", many(limit.CommandArgs-1, "EXISTS"), ":0\r\n", false},
-			{"arguments over the limit", many(limit.CommandArgs, "EXISTS"), "-ERR 'exists' has 50001 arguments, and the limit is 50000", false},
+			{
+				"arguments over the limit", many(limit.CommandArgs, "EXISTS"),
+				"-ERR 'exists' has 50001 arguments, and the limit is 50000", false,
+			},
 			{
 				"transaction with too many keys",
 				"MULTI\r\n" + strings.Repeat(many(limit.CommandArgs/2+1, "EXISTS"), 2) + "EXEC\r\n",
-				"+OK\r\n+QUEUED\r\n+QUEUED\r\n-" + execAbortPrefix + "ERR the commands have 50002 keys, members and fields, and the limit is 50000",
+				"+OK\r\n+QUEUED\r\n+QUEUED\r\n-" + execAbortPrefix +
+					"ERR the commands have 50002 keys, members and fields, and the limit is 50000",
 				false,
 			},
 			{
 				"transaction with too many administrative commands",
 				"MULTI\r\n" + strings.Repeat("FLUSHDB\r\n", limit.AdminCommands+1) + "EXEC\r\n",
-				"+OK\r\n" + strings.Repeat("+QUEUED\r\n", limit.AdminCommands+1) + "-" + execAbortPrefix + "ERR MULTI is limited to 100 admin",
+				"+OK\r\n" + strings.Repeat("+QUEUED\r\n", limit.AdminCommands+1) + "-" + execAbortPrefix +
+					"ERR MULTI is limited to 100 admin",
 				false,
 			},
 			{"script keys at the limit", many(limit.CallNames, "EVAL", "return #KEYS", "8000"), ":8000\r\n", false},
-			{"script keys over the limit", many(limit.CallNames+1, "EVAL", "return 1", "8001"), "-ERR a script, or a transaction", false},
+			{
+				"script keys over the limit", many(limit.CallNames+1, "EVAL", "return 1", "8001"),
+				"-ERR a script, or a transaction", false,
+			},
 			{"pattern at the limit", bulks("KEYS", name(limit.PatternBytes)), "*0\r\n", false},
 			{"KEYS pattern over the limit", bulks("KEYS", name(1041)), longPattern, false},
 			{"SCAN pattern over the limit", bulks("SCAN", "0", "MATCH", name(1041)), longPattern, false},
-			{"pattern in a script", bulks("EVAL", "return redis.pcall('sscan','k',0,'match',ARGV[1])", "1", "k", name(1041)), longPattern, false},
+			{
+				"pattern in a script",
+				bulks("EVAL", "return redis.pcall('sscan','k',0,'match',ARGV[1])", "1", "k", name(1041)), longPattern, false,
+			},
 			{"CONFIG pattern over the limit", bulks("CONFIG", "GET", name(1041)), longPattern, false},
-			{"too many CONFIG patterns", many(257, "CONFIG", "GET"), "-ERR CONFIG GET has 257 patterns, and the limit is 256\r\n", false},
+			{
+				"too many CONFIG patterns", many(257, "CONFIG", "GET"),
+				"-ERR CONFIG GET has 257 patterns, and the limit is 256\r\n", false,
+			},
 			{
 				"parsed arguments at the limit",
 				many(limit.ParsedArgs),
 				"-ERR unknown command 'x'",
 				false,
 			},
-			{"too many arguments to parse", fmt.Sprintf("*%d\r\n", limit.ParsedArgs+1), "-ERR Protocol error: invalid multibulk length\r\n", true},
+			{
+				"too many arguments to parse", fmt.Sprintf("*%d\r\n", limit.ParsedArgs+1),
+				"-ERR Protocol error: invalid multibulk length\r\n", true,
+			},
 			{
 				"total size over the limit",
-				"*3\r\n" + strings.Repeat(fmt.Sprintf("$%d\r\n%s\r\n", limit.CommandBytes/2, name(limit.CommandBytes/2)), 2) + "$1\r\n",
+				"*3\r\n" + strings.Repeat(fmt.Sprintf("$%d\r\n%s\r\n", limit.CommandBytes/2, name(limit.CommandBytes/2)), 2) +
+					"$1\r\n",
 				"-ERR Protocol error: too big command\r\n",
 				true,
 			},
 			{"huge number of arguments", "*9223372036854775807\r\n", "-ERR Protocol error: invalid multibulk length\r\n", true},
 			{"unterminated length", "*1\r\n$" + strings.Repeat("1", 100), "-ERR Protocol error: invalid bulk length\r\n", true},
-			{"inline at the limit", echo(limit.InlineBytes-2) + "\r\n", fmt.Sprintf("$%d\r\n", limit.InlineBytes-2-len("ECHO ")), false},
+			{
+				"inline at the limit", echo(limit.InlineBytes-2) + "\r\n",
+				fmt.Sprintf("$%d\r\n", limit.InlineBytes-2-len("ECHO ")), false,
+			},
 			{"inline over the limit", echo(limit.InlineBytes + 1), "-ERR Protocol error: too big inline request\r\n", true},
 		} {
 			t.Run(row.name, func(t *testing.T) {
@@ -156,7 +186,8 @@ func TestMultiCommandLimit(t *testing.T) {
 			{limit.BatchOps + 1, "+QUEUED -ERR MULTI is limited to 10000 commands " +
 				"-EXECABORT Transaction discarded because of previous errors. $-1 "},
 		} {
-			got := roundTrip(t, dial(t, addr), "FLUSHALL\r\nMULTI\r\n"+strings.Repeat("INCR m\r\n", row.commands)+"EXEC\r\nGET m")
+			got := roundTrip(t, dial(t, addr),
+				"FLUSHALL\r\nMULTI\r\n"+strings.Repeat("INCR m\r\n", row.commands)+"EXEC\r\nGET m")
 			if !strings.HasSuffix(got, row.want) {
 				t.Errorf("%d commands: got a reply ending in %q, want %q", row.commands, got[max(0, len(got)-150):], row.want)
 			}
@@ -245,7 +276,9 @@ type endlessListing struct {
 
 func (b *endlessListing) List(context.Context, store.ListRequest) (store.ListPage, error) {
 	b.pages.Add(1)
-	return store.ListPage{Entries: slices.Repeat([]store.ListEntry{{Name: strings.Repeat("n", 512)}}, 10), More: true, After: "n"}, nil
+	return store.ListPage{
+		Entries: slices.Repeat([]store.ListEntry{{Name: strings.Repeat("n", 512)}}, 10), More: true, After: "n",
+	}, nil
 }
 
 // TestListingsEnd checks that a listing stops at its deadline or at a forced shutdown, and releases its memory.
@@ -253,7 +286,9 @@ func TestListingsEnd(t *testing.T) {
 	t.Parallel()
 	start := func(t *testing.T, portable bool, deadline time.Duration) (*Server, *endlessListing, net.Conn) {
 		backend := new(endlessListing)
-		addr, s := startServer(t, portable, func(c *Config) { backend.Backend, c.Backend, c.Deadline = c.Backend, backend, deadline })
+		addr, s := startServer(t, portable, func(c *Config) {
+			backend.Backend, c.Backend, c.Deadline = c.Backend, backend, deadline
+		})
 		return s, backend, dial(t, addr)
 	}
 	keys := "KEYS *[" + strings.Repeat("#", 200) + "]"

@@ -72,11 +72,13 @@ func TestMemoryRejection(t *testing.T) {
 			io.WriteString(c, "INCR a\r\n"+row.send+"\r\nINCR a\r\n")
 			got, err := io.ReadAll(c)
 			lines := strings.Split(strings.TrimSpace(string(got)), "\r\n")
-			if last := lines[len(lines)-1]; err != nil || lines[0] != fmt.Sprint(":", i+1) || !strings.HasPrefix(last, row.want) {
+			last := lines[len(lines)-1]
+			if err != nil || lines[0] != fmt.Sprint(":", i+1) || !strings.HasPrefix(last, row.want) {
 				t.Errorf("%.20q: got %q ... %q and error %v, want %d ... %q", row.send, lines[0], last, err, i+1, row.want)
 			}
 		}
-		if got := roundTrip(t, dial(t, addr), "KEYS *\r\nGET a"); !strings.HasPrefix(got, "-BUSY ") || !strings.HasSuffix(got, " $1 3 ") {
+		got := roundTrip(t, dial(t, addr), "KEYS *\r\nGET a")
+		if !strings.HasPrefix(got, "-BUSY ") || !strings.HasSuffix(got, " $1 3 ") {
 			t.Errorf("got %q, want BUSY for the listing, and then 3", got)
 		}
 	})

@@ -13,11 +13,13 @@ import (
 
 const (
 	errNotNumber  = "ERR value is not a plain number such as 12, -0.5 or 1e3: strings" + outOfScopeSuffix
-	errNumberSize = "ERR value is out of range: a number has at most 128 bytes, and its whole part must fit in a signed 64-bit integer"
+	errNumberSize = "ERR value is out of range: a number has at most 128 bytes, " +
+		"and its whole part must fit in a signed 64-bit integer"
 )
 
-// parseValue parses a value to store. It accepts only the number syntax of JSON, which is also how programming languages
-// print numbers. Text such as "007" or "+1" may be an identifier, and reading it back as 7 or 1 would corrupt it.
+// parseValue parses a value to store. It accepts only the number syntax of JSON, which is also how
+// programming languages print numbers. Text such as "007" or "+1" may be an identifier, and reading
+// it back as 7 or 1 would corrupt it.
 func parseValue(b []byte) (d quipu.Decimal, errText string) {
 	if n, ok := parseInt(b); ok {
 		return quipu.Int(n), ""
@@ -32,8 +34,9 @@ func parseValue(b []byte) (d quipu.Decimal, errText string) {
 	return d, ""
 }
 
-// parseIncrement parses an increment or a bound. Such an argument is always meant as a number, so "+1", "007" and ".5" are
-// accepted too. infinityText is the error text for an infinite number, which differs between Redis's commands.
+// parseIncrement parses an increment or a bound. Such an argument is always meant as a number, so
+// "+1", "007" and ".5" are accepted too. infinityText is the error text for an infinite number,
+// which differs between Redis's commands.
 func parseIncrement(b []byte, infinityText string) (d quipu.Decimal, errText string) {
 	d, err := quipu.RoundDecimal(unsafeString(b))
 	if err == nil {

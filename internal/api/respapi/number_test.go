@@ -6,7 +6,8 @@ import (
 	"testing"
 )
 
-// TestNumberSyntax checks the table of accepted numbers in docs/reference/resp.md, for every command that stores a value.
+// TestNumberSyntax checks the table of accepted numbers in docs/reference/resp.md, for every
+// command that stores a value.
 func TestNumberSyntax(t *testing.T) {
 	addr, _ := startServer(t, false /* portable */, nil)
 	c := dial(t, addr)
@@ -43,7 +44,8 @@ func TestNumberSyntax(t *testing.T) {
 		{"nan", notNumber, notFloat},
 		{"true", notNumber, notFloat},
 	} {
-		for script := range strings.SplitSeq("SET k @,SETNX k @,SETEX k 1000 @,PSETEX k 1000000 @,GETSET k @,MSET k @,MSETNX k @", ",") {
+		for script := range strings.SplitSeq(
+			"SET k @,SETNX k @,SETEX k 1000 @,PSETEX k 1000000 @,GETSET k @,MSET k @,MSETNX k @", ",") {
 			check(script+";GET k", tc.arg, tc.stored)
 		}
 		for _, command := range []string{"HSET", "HMSET", "HSETNX"} {
@@ -66,16 +68,23 @@ func TestNumberCommands(t *testing.T) {
 		"MSET a 0.5 b 1 c 0.25;MGET a b c":                             "+OK *3 $3 0.5 $1 1 $4 0.25",
 		"HSETNX h f 0.5;HSETNX h g 1;HVALS h":                          ":1 :1 *2 $3 0.5 $1 1",
 
-		"HSET h f 1 g x;HSET h f 1 \"\" 2;EXISTS h": "-" + errNotNumber + " -ERR invalid field: is empty: must be 1 to 512 bytes :0",
+		"HSET h f 1 g x;HSET h f 1 \"\" 2;EXISTS h": "-" + errNotNumber +
+			" -ERR invalid field: is empty: must be 1 to 512 bytes :0",
 
-		"QUIPU.ONCE i INCRBYFLOAT a 0.5;QUIPU.ONCE i INCRBYFLOAT a 0.50;QUIPU.ONCE i INCRBYFLOAT a 0.25": "$3 0.5 $3 0.5 " + reused,
-		"QUIPU.ONCE i HINCRBYFLOAT h f 0.5;HINCRBYFLOAT h f 1;QUIPU.ONCE i HINCRBYFLOAT h f 0.5":         "$3 0.5 $3 1.5 $3 0.5",
-		"QUIPU.ONCE i HSET h f 1 g 2;HDEL h f;QUIPU.ONCE i REPLAYED HSET h f 1 g 2;HKEYS h":              ":2 :1 *2 :1 :2 *1 $1 g",
-		"QUIPU.ONCE i HSET h f 1;QUIPU.ONCE i HSET h f 2 g 2;HLEN h":                                     ":1 " + reused + " :1",
-		"SET a 1;QUIPU.ONCE i RENAME a b;SET a 2;QUIPU.ONCE i RENAME a b;MGET a b":                       "+OK +OK +OK +OK *2 $1 2 $1 1",
-		"SET a 1;QUIPU.ONCE i RENAMENX a b;QUIPU.ONCE i RENAMENX a b":                                    "+OK :1 :1",
+		"QUIPU.ONCE i INCRBYFLOAT a 0.5;QUIPU.ONCE i INCRBYFLOAT a 0.50;QUIPU.ONCE i " +
+			"INCRBYFLOAT a 0.25": "$3 0.5 $3 0.5 " + reused,
+		"QUIPU.ONCE i HINCRBYFLOAT h f 0.5;HINCRBYFLOAT h f 1;QUIPU.ONCE i " +
+			"HINCRBYFLOAT h f 0.5": "$3 0.5 $3 1.5 $3 0.5",
+		"QUIPU.ONCE i HSET h f 1 g 2;HDEL h f;QUIPU.ONCE i REPLAYED HSET h f 1 " +
+			"g 2;HKEYS h": ":2 :1 *2 :1 :2 *1 $1 g",
+		"QUIPU.ONCE i HSET h f 1;QUIPU.ONCE i HSET h f 2 " +
+			"g 2;HLEN h": ":1 " + reused + " :1",
+		"SET a 1;QUIPU.ONCE i RENAME a b;SET a 2;QUIPU.ONCE i RENAME a " +
+			"b;MGET a b": "+OK +OK +OK +OK *2 $1 2 $1 1",
+		"SET a 1;QUIPU.ONCE i RENAMENX a b;QUIPU.ONCE i RENAMENX a b": "+OK :1 :1",
 
-		"LPUSH l 1": "-ERR unknown command 'LPUSH': lists are out of scope because Quipu stores only numbers and distinct items",
+		"LPUSH l 1": "-ERR unknown command 'LPUSH': " +
+			"lists are out of scope because Quipu stores only numbers and distinct items",
 		"MULTI;INCR a;pfadd p x;EXEC;GET a": "+OK +QUEUED -ERR unknown command 'pfadd': HyperLogLogs" + outOfScopeSuffix +
 			" -EXECABORT Transaction discarded because of previous errors. $-1",
 	} {
@@ -108,7 +117,8 @@ func TestParseInt(t *testing.T) {
 		}
 	}
 	for _, text := range []string{
-		"", "-", "-0", "00", "01", "-01", "+1", "-+1", "--1", " 1", "1 ", "1_0", "0x1", "1.0", "9223372036854775808", "-9223372036854775809",
+		"", "-", "-0", "00", "01", "-01", "+1", "-+1", "--1", " 1", "1 ", "1_0", "0x1", "1.0",
+		"9223372036854775808", "-9223372036854775809",
 	} {
 		if got, ok := parseInt([]byte(text)); ok {
 			t.Errorf("parseInt(%q) = %d, want a rejection", text, got)

@@ -89,7 +89,9 @@ func TestPartlyAppliedCommand(t *testing.T) {
 // TestMalformedOnceAbortsTransaction checks that a request ID does not turn an aborted transaction into a partial one.
 func TestMalformedOnceAbortsTransaction(t *testing.T) {
 	addr, _ := startServer(t, false /* portable */, nil)
-	for _, malformed := range []string{"k SADD s", "k REPLAYED SADD s", "k REPLAYED", "k NOSUCH a", "k GET a", "é INCR b"} {
+	for _, malformed := range []string{
+		"k SADD s", "k REPLAYED SADD s", "k REPLAYED", "k NOSUCH a", "k GET a", "é INCR b",
+	} {
 		script := "MULTI;QUIPU.ONCE k DECRBY a 5;QUIPU.ONCE " + malformed + ";EXEC;EXISTS a"
 		expectReplies(t, dial(t, addr), script, "+QUEUED -ERR", "-EXECABORT", ":0 ")
 	}

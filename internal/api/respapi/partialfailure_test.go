@@ -62,7 +62,10 @@ func TestMixedOutcomes(t *testing.T) {
 			{"DEL late lost", unknown},
 			{"DEL late a", unknown},
 			{"QUIPU.ONCE k REPLAYED DEL late a", unknown},
-			{"MULTI\r\nDEL late a\r\nINCR late\r\nINCR b\r\nEXEC", "+OK +QUEUED +QUEUED +QUEUED *3 " + unknown + tryAgain + ":1 "},
+			{
+				"MULTI\r\nDEL late a\r\nINCR late\r\nINCR b\r\nEXEC",
+				"+OK +QUEUED +QUEUED +QUEUED *3 " + unknown + tryAgain + ":1 ",
+			},
 			{"MULTI\r\nMGET a late\r\nINCR c\r\nEXEC", "+OK +QUEUED +QUEUED *2 " + tryAgain + ":1 "},
 		} {
 			if got := roundTrip(t, dial(t, addr), row.send); got != row.want {

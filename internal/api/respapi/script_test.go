@@ -22,7 +22,8 @@ func sha(source string) string {
 	return string(d[:])
 }
 
-// checkPipeline sends commands, which are separated by " ; ", as one pipeline. want is a glob pattern for the result of roundTrip.
+// checkPipeline sends commands, which are separated by " ; ", as one pipeline. want is a glob
+// pattern for the result of roundTrip.
 func checkPipeline(t *testing.T, c net.Conn, commands, want string) {
 	t.Helper()
 	if got := roundTrip(t, c, strings.ReplaceAll(commands, " ; ", "\r\n")); !matchGlob(want+" ", got) {
@@ -49,7 +50,10 @@ func TestScripts(t *testing.T) {
 		for _, row := range []struct{ send, want string }{
 			{"INCR a ; " + evalIncr + " ; INCR a ; EVALSHA " + strings.ToUpper(sha(incr)) + " 1 a ; GET a", ":1 :2 :3 :4 $1 4"},
 			{`EVAL "return {KEYS,ARGV}" 2 a b c ""`, `\*2 \*2 $1 a $1 b \*2 $1 c $0 `},
-			{"EVAL return x ; EVAL return 2 a ; EVAL return -1", "-ERR value is not * -ERR * greater than number of args -ERR * negative"},
+			{
+				"EVAL return x ; EVAL return 2 a ; EVAL return -1",
+				"-ERR value is not * -ERR * greater than number of args -ERR * negative",
+			},
 			{`EVAL return 1 "" ; EVAL "return (" 0`, "-ERR invalid key: * -ERR Error compiling script*"},
 			{"EVALSHA x 0 ; EVALSHA " + noDigest + " 0", "-" + errNoScript + " -" + errNoScript},
 
@@ -57,39 +61,63 @@ func TestScripts(t *testing.T) {
 			{"SCRIPT LOAD return ; SCRIPT EXISTS x " + sha("return"), "$40 " + sha("return") + ` \*2 :0 :1`},
 			{"SCRIPT LOAD return ; SCRIPT FLUSH ASYNC ; EVALSHA " + sha("return") + " 0", "$40 * +OK -" + errNoScript},
 			{
-				"SCRIPT LOAD return ; SELECT 1 ; EVALSHA " + sha("return") + " 0 ; SCRIPT FLUSH ; SELECT 0 ; EVALSHA " + sha("return") + " 0",
+				"SCRIPT LOAD return ; SELECT 1 ; EVALSHA " + sha("return") +
+					" 0 ; SCRIPT FLUSH ; SELECT 0 ; EVALSHA " + sha("return") + " 0",
 				"$40 * +OK -" + errNoScript + " +OK +OK $-1",
 			},
-			{"SCRIPT KILL ; SCRIPT LOAD ; SCRIPT FLUSH x ; SCRIPT x", "-NOTBUSY * -ERR wrong number * -ERR SCRIPT FLUSH * -ERR unknown sub*"},
+			{
+				"SCRIPT KILL ; SCRIPT LOAD ; SCRIPT FLUSH x ; SCRIPT x",
+				"-NOTBUSY * -ERR wrong number * -ERR SCRIPT FLUSH * -ERR unknown sub*",
+			},
 
 			// Only a script that returns commits.
 			{`EVAL "redis.call('incr',KEYS[1]) error('x')" 1 a ; EXISTS a`, "-ERR * :0"},
 			{`EVAL "redis.call('incr',KEYS[1]) redis.call('sadd',KEYS[1],1)" 1 a ; EXISTS a`, "-WRONGTYPE * :0"},
 			{`EVAL "redis.call('incr',KEYS[1]) while true do end" 1 a ; EXISTS a`, "-ERR * :0"},
 			{`EVAL "redis.call('incr',KEYS[1]) return {err='MINE x'}" 1 a ; EXISTS a`, "-MINE x :1"},
-			{`SET b 1 ; EVAL "return {redis.call('msetnx','a',1,'b',2),redis.call('mget','a','b')}" 2 a b`, `+OK \*2 :0 \*2 $-1 $1 1`},
+			{
+				`SET b 1 ; EVAL "return {redis.call('msetnx','a',1,'b',2),redis.call('mget','a','b')}" 2 a b`,
+				`+OK \*2 :0 \*2 $-1 $1 1`,
+			},
 
 			{`EVAL "return redis.call('incr','b')" 1 a ; EXISTS b`, "-ERR the script did not declare the key 'b'* :0"},
 			{`EVAL "return redis.call('mget','a','b')" 1 a`, "-ERR the script did not declare the key 'b'*"},
 			{`EVAL "return redis.call('smembers','b')" 1 a`, "-ERR the script did not declare the key 'b'*"},
-			{`SET a 1 ; EVAL "return redis.call('rename','a','b')" 1 a ; EXISTS b`, "+OK -ERR the script did not declare the key 'b'* :0"},
+			{
+				`SET a 1 ; EVAL "return redis.call('rename','a','b')" 1 a ; EXISTS b`,
+				"+OK -ERR the script did not declare the key 'b'* :0",
+			},
 			{`EVAL "return redis.call('set','a','x')" 1 a`, "-ERR value is not a plain number*"},
-			{`EVAL "return redis.call('zadd','a',1,1)" 1 a`, "-ERR Unknown Redis command called from script: sorted sets are out of scope*"},
+			{
+				`EVAL "return redis.call('zadd','a',1,1)" 1 a`,
+				"-ERR Unknown Redis command called from script: sorted sets are out of scope*",
+			},
 			{`EVAL "return redis.call('get')" 0`, "-ERR Wrong number of args*"},
 			{`EVAL "return {redis.call('ping'),redis.call('echo','x')}" 0`, `\*2 +PONG $1 x`},
-			{`EVAL_RO "` + incr + `" 1 a ; EVALSHA_RO ` + sha(incr) + " 1 a ; EXISTS a", "-ERR Write commands * -ERR Write commands * :0"},
-			{"SELECT _node ; " + evalIncr + " ; QUIPU.ONCE k EVAL return 0 ; EVAL return 0", "+OK -ERR tenants * -ERR tenants * $-1"},
+			{
+				`EVAL_RO "` + incr + `" 1 a ; EVALSHA_RO ` + sha(incr) + " 1 a ; EXISTS a",
+				"-ERR Write commands * -ERR Write commands * :0",
+			},
+			{
+				"SELECT _node ; " + evalIncr + " ; QUIPU.ONCE k EVAL return 0 ; EVAL return 0",
+				"+OK -ERR tenants * -ERR tenants * $-1",
+			},
 
 			// Listings.
 			{
-				`HSET h f 1.5 ; SADD s x y ; EVAL "redis.call('sadd','s','z') return {redis.call('smembers','s'),redis.call('hgetall','h')}" 2 s h`,
+				`HSET h f 1.5 ; SADD s x y ; ` +
+					`EVAL "redis.call('sadd','s','z') return {redis.call('smembers','s'),redis.call('hgetall','h')}" 2 s h`,
 				`:1 :2 \*2 \*3 $1 x $1 y $1 z \*2 $1 f $3 1.5`,
 			},
 			{
 				"MULTI ; HSET h f 1 g 2 ; HGETALL h ; HKEYS h ; HVALS h ; HSCAN h 0 COUNT 1 MATCH g ; SMEMBERS h ; DEL h ; EXEC",
-				`*QUEUED \*7 :2 \*4 $1 f $1 1 $1 g $1 2 \*2 $1 f $1 g \*2 $1 1 $1 2 \*2 $1 0 \*2 $1 g $1 2 -` + errWrongType + " :1",
+				`*QUEUED \*7 :2 \*4 $1 f $1 1 $1 g $1 2 \*2 $1 f $1 g \*2 $1 1 $1 2 \*2 $1 0 \*2 $1 g $1 2 -` +
+					errWrongType + " :1",
 			},
-			{"HSET h f 1 ; HELLO 3 ; MULTI ; HGETALL h ; SMEMBERS s ; SSCAN s 1 ; EXEC", `*QUEUED \*3 %1 $1 f $1 1 ~0 -ERR invalid cursor*`},
+			{
+				"HSET h f 1 ; HELLO 3 ; MULTI ; HGETALL h ; SMEMBERS s ; SSCAN s 1 ; EXEC",
+				`*QUEUED \*3 %1 $1 f $1 1 ~0 -ERR invalid cursor*`,
+			},
 			{
 				`SET a 1 ; WATCH a ; MULTI ; RENAME a b ; MSET c 1 d 2 ; HKEYS "" ; PING ; EXEC ; EXISTS b c d`,
 				`*QUEUED \*4 +OK +OK -ERR invalid key* +PONG :3`,
@@ -109,26 +137,35 @@ func TestScripts(t *testing.T) {
 
 			// Request IDs.
 			{
-				"QUIPU.ONCE k1 REPLAYED " + evalIncr + " ; SCRIPT FLUSH ; QUIPU.ONCE k1 REPLAYED EVALSHA " + sha(incr) + " 1 a ; GET a",
+				"QUIPU.ONCE k1 REPLAYED " + evalIncr + " ; SCRIPT FLUSH ; QUIPU.ONCE k1 REPLAYED EVALSHA " +
+					sha(incr) + " 1 a ; GET a",
 				`\*2 :0 :1 +OK \*2 :1 :1 $1 1`,
 			},
 			{
-				"QUIPU.ONCE k2 REPLAYED EVALSHA " + sha(incr) + " 1 a ; SADD a x ; QUIPU.ONCE k2 " + evalIncr + " ; DEL a ; QUIPU.ONCE k2 " + evalIncr,
+				"QUIPU.ONCE k2 REPLAYED EVALSHA " + sha(incr) + " 1 a ; SADD a x ; QUIPU.ONCE k2 " +
+					evalIncr + " ; DEL a ; QUIPU.ONCE k2 " + evalIncr,
 				"-" + errNoScript + " :1 -WRONGTYPE * :1 :1",
 			},
 			{
-				"QUIPU.ONCE k3 EVAL return 1 a b ; QUIPU.ONCE k3 EVAL return 1 a c ; QUIPU.ONCE k3 EVAL return 2 a b ; QUIPU.ONCE k3 EVAL '' 1 a b",
+				"QUIPU.ONCE k3 EVAL return 1 a b ; QUIPU.ONCE k3 EVAL return 1 a c ; " +
+					"QUIPU.ONCE k3 EVAL return 2 a b ; QUIPU.ONCE k3 EVAL '' 1 a b",
 				"$-1 -IDREUSED * -IDREUSED * -IDREUSED *",
 			},
 			{
 				`QUIPU.ONCE k4 EVAL "return {map={a=false}}" 0 ; HELLO 3 ; QUIPU.ONCE k4 REPLAYED EVAL "return {map={a=false}}" 0`,
 				`\*2 $1 a $-1 %7 * \*2 :1 %1 $1 a _`,
 			},
-			{`QUIPU.ONCE k5 EVAL "redis.call('incr','a') return ('x'):rep(5000)" 1 a ; EXISTS a`, "-ERR * to 4 KiB, * not applied :0"},
+			{
+				`QUIPU.ONCE k5 EVAL "redis.call('incr','a') return ('x'):rep(5000)" 1 a ; EXISTS a`,
+				"-ERR * to 4 KiB, * not applied :0",
+			},
 
 			// Sizes.
 			{`EVAL "return #ARGV[1]" 0 ` + strings.Repeat("x", 60_000), ":60000"},
-			{"MULTI ; INCR a ; HKEYS h ; " + strings.Repeat("ECHO "+strings.Repeat("x", 50_000)+" ; ", 3) + "EXEC ; EXISTS a", "* 128 KiB :0"},
+			{
+				"MULTI ; INCR a ; HKEYS h ; " + strings.Repeat("ECHO "+strings.Repeat("x", 50_000)+" ; ", 3) + "EXEC ; EXISTS a",
+				"* 128 KiB :0",
+			},
 			{`EVAL "redis.call('incr','a') return ('x'):rep(300000)" 1 a ; EXISTS a`, "-ERR * :0"},
 		} {
 			c := dial(t, addr)
@@ -143,10 +180,13 @@ func TestScriptCommandSet(t *testing.T) {
 	addr, _ := startServer(t, false /* portable */, nil)
 	c := dial(t, addr)
 	for _, command := range []string{
-		"select 1", "multi", "exec", "watch a", "scan 0", "keys *", "dbsize", "randomkey", "flushdb", "flushall", "eval return 0",
-		"eval_ro return 0", "script flush", "quipu.once k incr a", "auth x", "hello", "reset", "quit", "info", "config get x", "client id",
+		"select 1", "multi", "exec", "watch a", "scan 0", "keys *", "dbsize", "randomkey",
+		"flushdb", "flushall", "eval return 0",
+		"eval_ro return 0", "script flush", "quipu.once k incr a", "auth x", "hello", "reset",
+		"quit", "info", "config get x", "client id",
 	} {
-		checkPipeline(t, c, `EVAL "return redis.pcall(unpack(ARGV))" 1 a `+command, "-ERR This Redis command is not allowed from script")
+		checkPipeline(t, c, `EVAL "return redis.pcall(unpack(ARGV))" 1 a `+command,
+			"-ERR This Redis command is not allowed from script")
 	}
 }
 

@@ -10,8 +10,9 @@ import (
 	"github.com/quipudb/quipu/internal/api/respapi/script"
 )
 
-// scriptCache holds the compiled scripts of each tenant. A tenant that exceeds its own limit loses its least recently used
-// script. If the total is too large, the least recently used tenant does. It is safe for concurrent use.
+// scriptCache holds the compiled scripts of each tenant. A tenant that exceeds its own limit loses
+// its least recently used script. If the total is too large, the least recently used tenant does.
+// It is safe for concurrent use.
 type scriptCache struct {
 	maxBytes, maxTenantBytes int
 

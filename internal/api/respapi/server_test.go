@@ -123,21 +123,31 @@ func TestCommands(t *testing.T) {
 			{"SET a 1 EX 100\r\nTTL a\r\nPERSIST a\r\nTTL a\r\nTTL none", "+OK :100 :1 :-1 :-2 "},
 			{"SET a 1 EX 0", "-ERR invalid expire time in 'set' command "},
 			{"SETNX a 1\r\nSETNX a 2\r\nGETSET a 3\r\nGETDEL a\r\nGET a", ":1 :0 $1 1 $1 3 $-1 "},
-			{"MSET a 1 b 2\r\nMGET a b c\r\nMSETNX c 1 a 1\r\nMSETNX c 1 d 1\r\nEXISTS a b c d e", "+OK *3 $1 1 $1 2 $-1 :0 :1 :4 "},
-			{"SADD s x y x\r\nSCARD s\r\nSISMEMBER s x\r\nSMISMEMBER s x z\r\nSREM s x y\r\nEXISTS s", ":2 :2 :1 *2 :1 :0 :2 :0 "},
+			{
+				"MSET a 1 b 2\r\nMGET a b c\r\nMSETNX c 1 a 1\r\nMSETNX c 1 d 1\r\nEXISTS a b c d e",
+				"+OK *3 $1 1 $1 2 $-1 :0 :1 :4 ",
+			},
+			{
+				"SADD s x y x\r\nSCARD s\r\nSISMEMBER s x\r\nSMISMEMBER s x z\r\nSREM s x y\r\nEXISTS s",
+				":2 :2 :1 *2 :1 :0 :2 :0 ",
+			},
 			{
 				"SADD s x\r\nINCR s\r\nTYPE s\r\nGET s\r\nSET s 1\r\nTYPE s",
 				":1 -WRONGTYPE Operation against a key holding the wrong kind of value +set " +
 					"-WRONGTYPE Operation against a key holding the wrong kind of value +OK +string ",
 			},
-			{"SET a 9223372036854775807\r\nINCR a\r\nGET a", "+OK -ERR increment or decrement would overflow $19 9223372036854775807 "},
+			{
+				"SET a 9223372036854775807\r\nINCR a\r\nGET a",
+				"+OK -ERR increment or decrement would overflow $19 9223372036854775807 ",
+			},
 			{
 				"MULTI\r\nINCR a\r\nSET b x\r\nGET a\r\nEXEC",
 				"+OK +QUEUED +QUEUED +QUEUED *3 :1 -" + errNotNumber + " $1 1 ",
 			},
 			{
 				"MULTI\r\nINCR\r\nEXEC",
-				"+OK -ERR wrong number of arguments for 'incr' command -EXECABORT Transaction discarded because of previous errors. ",
+				"+OK -ERR wrong number of arguments for 'incr' command -EXECABORT Transaction " +
+					"discarded because of previous errors. ",
 			},
 			{
 				"EXEC\r\nDISCARD\r\nMULTI\r\nMULTI\r\nDISCARD",
@@ -146,15 +156,24 @@ func TestCommands(t *testing.T) {
 			{"SET w 1\r\nWATCH w v\r\nSET w 2\r\nMULTI\r\nINCR w\r\nEXEC\r\nGET w", "+OK +OK +OK +OK +QUEUED *-1 $1 2 "},
 			{"SET w 1\r\nWATCH w v\r\nMULTI\r\nINCR w\r\nEXEC\r\nGET w", "+OK +OK +OK +QUEUED *1 :2 $1 2 "},
 			// SELECT in a transaction takes effect only if the transaction is executed.
-			{"WATCH w\r\nINCR w\r\nMULTI\r\nSELECT 1\r\nEXEC\r\nINCR here\r\nSELECT 0\r\nGET here", "+OK :1 +OK +QUEUED *-1 :1 +OK $1 1 "},
-			{"WATCH w\r\nMULTI\r\nSELECT 1\r\nEXEC\r\nINCR there\r\nSELECT 0\r\nGET there", "+OK +OK +QUEUED *1 +OK :1 +OK $-1 "},
+			{
+				"WATCH w\r\nINCR w\r\nMULTI\r\nSELECT 1\r\nEXEC\r\nINCR here\r\nSELECT 0\r\nGET here",
+				"+OK :1 +OK +QUEUED *-1 :1 +OK $1 1 ",
+			},
+			{
+				"WATCH w\r\nMULTI\r\nSELECT 1\r\nEXEC\r\nINCR there\r\nSELECT 0\r\nGET there", "+OK +OK +QUEUED *1 +OK :1 +OK $-1 ",
+			},
 			{
 				"WATCH w\r\nMULTI\r\nSELECT 1\r\nMSETNX a 1\r\nEXEC\r\nINCR here\r\nSELECT 0\r\nGET here",
 				"+OK +OK +QUEUED +QUEUED -ERR MSETNX is not supported in MULTI after WATCH :1 +OK $1 1 ",
 			},
-			{"INCREX a BYINT 5 UBOUND 7\r\nINCREX a BYINT 5 UBOUND 7\r\nINCREX a BYINT 5 UBOUND 7 SATURATE", "*2 :5 :5 *2 :5 :0 *2 :7 :2 "},
 			{
-				"QUIPU.ONCE k1 INCR a\r\nQUIPU.ONCE k1 INCR a\r\nQUIPU.ONCE k1 REPLAYED INCR a\r\nQUIPU.ONCE k1 INCRBY a 2\r\nGET a",
+				"INCREX a BYINT 5 UBOUND 7\r\nINCREX a BYINT 5 UBOUND 7\r\nINCREX a BYINT 5 UBOUND 7 SATURATE",
+				"*2 :5 :5 *2 :5 :0 *2 :7 :2 ",
+			},
+			{
+				"QUIPU.ONCE k1 INCR a\r\nQUIPU.ONCE k1 INCR a\r\nQUIPU.ONCE k1 REPLAYED INCR a\r\n" +
+					"QUIPU.ONCE k1 INCRBY a 2\r\nGET a",
 				":1 :1 *2 :1 :1 -IDREUSED the request ID was already used for a different operation on this key $1 1 ",
 			},
 			{"QUIPU.ONCE k1 GET a", "-ERR QUIPU.ONCE requires a write command, not 'get' "},
@@ -162,7 +181,10 @@ func TestCommands(t *testing.T) {
 			{"SELECT _node\r\nINCR a\r\nSELECT 0", "+OK -ERR tenants whose names begin with _ are read-only +OK "},
 			{"HELLO 3 SETNAME", "-ERR Syntax error in HELLO option 'SETNAME' "},
 			{"FOO a b", "-ERR unknown command 'FOO', with args beginning with: 'a' 'b'  "},
-			{"EXPIRE a 10\r\nINCR a\r\nEXPIRE a 10 NX\r\nEXPIRE a 5 GT\r\nEXPIRE a 20 GT\r\nEXPIRE a -1\r\nEXISTS a", ":0 :1 :1 :0 :1 :1 :0 "},
+			{
+				"EXPIRE a 10\r\nINCR a\r\nEXPIRE a 10 NX\r\nEXPIRE a 5 GT\r\nEXPIRE a 20 GT\r\nEXPIRE a -1\r\nEXISTS a",
+				":0 :1 :1 :0 :1 :1 :0 ",
+			},
 		} {
 			c := dial(t, addr)
 			if got := roundTrip(t, c, "FLUSHALL\r\n"+row.send); got != "+OK "+row.want {
@@ -176,7 +198,8 @@ func TestCommands(t *testing.T) {
 func TestFragmentedInput(t *testing.T) {
 	forEachIOModel(t, func(t *testing.T, portable bool) {
 		addr, _ := startServer(t, portable, nil)
-		const send = "*2\r\n$4\r\nINCR\r\n$1\r\na\r\nINCR a\r\n*3\r\n$4\r\nSADD\r\n$1\r\ns\r\n$2\r\n\xc3\xa9\r\n*1\r\n$4\r\nPING\r\n"
+		const send = "*2\r\n$4\r\nINCR\r\n$1\r\na\r\nINCR a\r\n*3\r\n$4\r\nSADD\r\n$1\r\ns\r\n" +
+			"$2\r\n\xc3\xa9\r\n*1\r\n$4\r\nPING\r\n"
 		for _, size := range []int{1, 2, 3, 7, 1000} {
 			c := dial(t, addr)
 			roundTrip(t, c, "FLUSHALL")
@@ -349,7 +372,8 @@ func TestHalfClosed(t *testing.T) {
 			io.WriteString(c, "PING\r\nINCR a\r\nKEYS none\r\nPING\r\n")
 			c.(*net.TCPConn).CloseWrite()
 			got, err := io.ReadAll(c)
-			if err != nil || !strings.HasPrefix(string(got), "+PONG\r\n:") || !strings.HasSuffix(string(got), "\r\n*0\r\n+PONG\r\n") {
+			if err != nil || !strings.HasPrefix(string(got), "+PONG\r\n:") ||
+				!strings.HasSuffix(string(got), "\r\n*0\r\n+PONG\r\n") {
 				t.Fatalf("got %q, %v; want all four replies", got, err)
 			}
 		}

@@ -85,7 +85,9 @@ func TestShardedTransactions(t *testing.T) {
 
 func TestShardedFaults(t *testing.T) {
 	forEachIOModel(t, func(t *testing.T, portable bool) {
-		for fault, reply := range map[memstore.Fault]string{memstore.FailBefore: "-TRYAGAIN", memstore.LoseResult: "-UNKNOWN"} {
+		for fault, reply := range map[memstore.Fault]string{
+			memstore.FailBefore: "-TRYAGAIN", memstore.LoseResult: "-UNKNOWN",
+		} {
 			c, shards := dialShards(t, portable)
 			shards.Inject(1, fault)
 			expectReplies(t, c, "SELECT 1;MSET a 1 b 2;SELECT 2;MSET a 1 b 2;MGET a b", "+OK "+reply, "+OK +OK *2 $1 1 $1 2 ")
@@ -127,7 +129,9 @@ func TestShardedBurstsFit(t *testing.T) {
 	pipeline := "SELECT " + long + "\r\n"
 	for range 300 {
 		sadd := "QUIPU.ONCE " + long[:store.MaxKeyBytes] + " SADD " + long + strings.Repeat(" m", 1+rng.IntN(1<<rng.IntN(9)))
-		pipeline += []string{sadd, "MULTI\r\n" + sadd + "\r\nEXEC", "DEL" + strings.Repeat(" k", 1+rng.IntN(900))}[rng.IntN(3)] + "\r\n"
+		pipeline += []string{
+			sadd, "MULTI\r\n" + sadd + "\r\nEXEC", "DEL" + strings.Repeat(" k", 1+rng.IntN(900)),
+		}[rng.IntN(3)] + "\r\n"
 	}
 	s.in.buf = []byte(pipeline)
 	for len(s.in.unprocessed()) > 0 {

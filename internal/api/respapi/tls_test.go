@@ -33,7 +33,8 @@ func TestTLS(t *testing.T) {
 	}
 
 	c := dialTLS()
-	if got := roundTrip(t, c, strings.Repeat("INCR hits\r\n", 5000)+"GET hits"); !strings.HasSuffix(got, ":5000 $4 5000 ") {
+	got := roundTrip(t, c, strings.Repeat("INCR hits\r\n", 5000)+"GET hits")
+	if !strings.HasSuffix(got, ":5000 $4 5000 ") {
 		t.Errorf("got replies that end in %q, want 5000", got[max(0, len(got)-30):])
 	}
 	io.WriteString(c, "QUIT\r\n")

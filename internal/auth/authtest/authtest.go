@@ -57,7 +57,9 @@ var start = time.Date(2030, 1, 1, 0, 0, 0, 0, time.UTC)
 
 // New returns a Fixture. When the test ends, it checks that the log contains no secret.
 func New(t testing.TB) *Fixture {
-	f := &Fixture{t: t, tokens: map[string]auth.Token{}, secrets: map[string]string{"unknown": new(auth.Token).GenerateSecret()}}
+	f := &Fixture{
+		t: t, tokens: map[string]auth.Token{}, secrets: map[string]string{"unknown": new(auth.Token).GenerateSecret()},
+	}
 	f.Guard = auth.NewGuard(auth.Config{
 		Tokens: f.set.Load,
 		Logger: slog.New(slog.NewTextHandler(logWriter{f}, &slog.HandlerOptions{Level: slog.LevelError})),
@@ -66,7 +68,9 @@ func New(t testing.TB) *Fixture {
 	tenants := map[string][]string{"t": {"t"}, "other": {"other"}, "node": {quipu.NodeTenant}}
 	for _, name := range ValidTokens.Names() {
 		permission, scope, _ := strings.Cut(name, "-")
-		f.Put(auth.Token{Name: name, Permission: auth.Permission(permission), Tenants: tenants[scope], AllTenants: scope == "all"})
+		f.Put(auth.Token{
+			Name: name, Permission: auth.Permission(permission), Tenants: tenants[scope], AllTenants: scope == "all",
+		})
 	}
 	f.Restore()
 	t.Cleanup(func() { f.TakeLog() })

@@ -22,10 +22,16 @@ func TestValidate(t *testing.T) {
 		{Config{Backend: Etcd, Endpoints: []string{":2379"}}, `detect-endpoints: ":2379": `},
 		{Config{Backend: Etcd, Endpoints: []string{"ftp://a:1"}}, `detect-endpoints: "ftp://a:1": `},
 		{Config{Backend: Etcd, Endpoints: []string{"a:1"}, CA: []byte("x")}, "detect-ca, detect-cert, detect-key: CA file"},
-		{Config{Backend: Etcd, Endpoints: []string{"a:1"}, Certificate: []byte("x")}, "detect-cert, detect-key: load certificate"},
+		{
+			Config{Backend: Etcd, Endpoints: []string{"a:1"}, Certificate: []byte("x")},
+			"detect-cert, detect-key: load certificate",
+		},
 		{Config{Backend: Etcd, Endpoints: []string{"http://a:1"}, CA: []byte("x")}, "certificates require https"},
 		{Config{Backend: ZooKeeper, Endpoints: []string{"http://a:1"}}, `detect-endpoints: "http://a:1": `},
-		{Config{Backend: ZooKeeper, Endpoints: []string{"a:2181"}, TTL: time.Millisecond}, "lease-ttl: 1ms is not between 1s and 1m0s"},
+		{
+			Config{Backend: ZooKeeper, Endpoints: []string{"a:2181"}, TTL: time.Millisecond},
+			"lease-ttl: 1ms is not between 1s and 1m0s",
+		},
 		{Config{Backend: ZooKeeper, Endpoints: []string{"a:2181"}, TTL: time.Hour}, "lease-ttl: "},
 	} {
 		err := c.cfg.Validate()

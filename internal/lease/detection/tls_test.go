@@ -48,7 +48,8 @@ func TestTLS(t *testing.T) {
 				}
 				defer s.Close()
 				for range 20 { // retry like lease.Hold, because an attempt can time out on a busy machine
-					if _, err = s.Acquire(t.Context(), lease.Holder{Node: "n", Incarnation: "i"}, 1); err == nil || cfg.Certificate == nil {
+					_, err = s.Acquire(t.Context(), lease.Holder{Node: "n", Incarnation: "i"}, 1)
+					if err == nil || cfg.Certificate == nil {
 						break
 					}
 				}

@@ -59,7 +59,9 @@ func Open(cfg lease.Config) (*Service, error) {
 	if err != nil {
 		return nil, fmt.Errorf("etcd: %w", err)
 	}
-	return &Service{client: client, prefix: cfg.Path + "/", ttl: cfg.TTL, availability: lease.NewAvailability("etcd", cfg.Logger)}, nil
+	return &Service{
+		client: client, prefix: cfg.Path + "/", ttl: cfg.TTL, availability: lease.NewAvailability("etcd", cfg.Logger),
+	}, nil
 }
 
 // Close disconnects and stops renewing. Leases that were not released expire.

@@ -19,7 +19,9 @@ import (
 func TestMain(m *testing.M) { os.Exit(testserver.Main(m)) }
 
 func open(endpoints []string, cluster string, ttl time.Duration) (*Service, error) {
-	return Open(lease.Config{Endpoints: endpoints, Path: "/test/" + cluster, TTL: ttl, Logger: slog.New(slog.DiscardHandler)})
+	return Open(lease.Config{
+		Endpoints: endpoints, Path: "/test/" + cluster, TTL: ttl, Logger: slog.New(slog.DiscardHandler),
+	})
 }
 
 // newSuite returns the conformance suite for the etcd cluster s.

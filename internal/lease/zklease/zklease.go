@@ -186,7 +186,9 @@ func (l *heldLease) acquireOps(current *znode, session int64) (ops []any, err er
 		}
 		ops = append(ops, &zk.DeleteRequest{Path: l.path, Version: anyVersion})
 	}
-	create := &zk.CreateRequest{Path: l.path, Data: l.claim.Encode(), Acl: zk.WorldACL(zk.PermAll), Flags: zk.FlagEphemeral}
+	create := &zk.CreateRequest{
+		Path: l.path, Data: l.claim.Encode(), Acl: zk.WorldACL(zk.PermAll), Flags: zk.FlagEphemeral,
+	}
 	return append(ops, create), nil
 }
 

@@ -75,8 +75,9 @@ func (d Dir) List() (backups []Entry, err error) {
 	return backups, err
 }
 
-// Successor returns the first backup of another cluster whose backups all come after those of cluster. A restore or a recovery
-// leaves such a sequence. The Entry is zero if there is none, or if cluster has no backups.
+// Successor returns the first backup of another cluster whose backups all come after those of
+// cluster. A restore or a recovery leaves such a sequence. The Entry is zero if there is none, or
+// if cluster has no backups.
 func (d Dir) Successor(cluster string) (successor Entry, err error) {
 	backups, err := d.List()
 	seen := make(map[string]bool)

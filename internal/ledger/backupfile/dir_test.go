@@ -104,7 +104,9 @@ func TestEntryRejectsPath(t *testing.T) {
 
 func TestSuccessor(t *testing.T) {
 	// Each letter stands for one backup of a cluster, oldest first.
-	for sequence, want := range map[string]string{"": "", "aa": "", "bb": "", "ba": "", "aabb": "b", "abab": "", "bab": "", "babc": "c"} {
+	for sequence, want := range map[string]string{
+		"": "", "aa": "", "bb": "", "ba": "", "aabb": "b", "abab": "", "bab": "", "babc": "c",
+	} {
 		dir := Dir(t.TempDir())
 		for i, cluster := range sequence {
 			e, _ := dir.Entry(strings.Repeat(string(cluster), 32), time.Unix(int64(i), 0))

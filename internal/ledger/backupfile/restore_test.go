@@ -61,7 +61,8 @@ func TestShardThatRanAhead(t *testing.T) {
 	// Where the tenants share a shard, it cannot tell which of the earlier UUIDv7s it has forgotten.
 	for layout, healthyRetry := range map[int]quipu.Code{embedded: quipu.CodeIDExpired, 2: quipu.CodeOK, 4: quipu.CodeOK} {
 		s.now = startMs + 1000
-		if err := s.restore(t.Context(), backup, layout, RestoreOptions{}); errors.Is(err, ledger.ErrClockAhead) != (layout != 2) {
+		err := s.restore(t.Context(), backup, layout, RestoreOptions{})
+		if errors.Is(err, ledger.ErrClockAhead) != (layout != 2) {
 			t.Errorf("%d shards without ResetClock: got %v", layout, err)
 		}
 		s.check(s.restore(t.Context(), backup, layout, RestoreOptions{ResetClock: true}))

@@ -15,7 +15,8 @@ import (
 	"github.com/quipudb/quipu/internal/ledger/pebblekv"
 )
 
-// Report describes a backup checked by Verify. For a table store, State has the totals of all shards, and no log position.
+// Report describes a backup checked by Verify. For a table store, State has the totals of all
+// shards, and no log position.
 type Report struct {
 	Backup Info          `json:"backup"`
 	State  ledger.Report `json:"state"`

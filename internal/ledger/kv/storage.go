@@ -1,5 +1,5 @@
-// Package kv is the contract between a ledger and its storage: the Storage interface, the write set of a checkpoint, and the
-// key families. It does not know the encoding of values.
+// Package kv is the contract between a ledger and its storage: the Storage interface, the write set
+// of a checkpoint, and the key families. It does not know the encoding of values.
 package kv
 
 import (

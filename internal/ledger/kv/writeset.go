@@ -14,10 +14,10 @@ type WriteSet struct {
 	// Dropped holds the ranges of names and items that this write set deletes. Each lies within one key family. The ledger
 	// never uses their keys again.
 	Dropped Ranges
-	// Expired holds three ranges, which begin at the start of the families PrefixExpiry, PrefixOpaque and PrefixUUID: the
-	// part of the expiry index that has been swept, and the request IDs that have expired. The ranges only grow from one
-	// write set to the next, and the ledger never uses their keys again. The storage may delete those keys at any time after
-	// this write set is durable.
+	// Expired holds three ranges, which begin at the start of the families PrefixExpiry, PrefixOpaque
+	// and PrefixUUID: the part of the expiry index that has been swept, and the request IDs that have
+	// expired. The ranges only grow from one write set to the next, and the ledger never uses their
+	// keys again. The storage may delete those keys at any time after this write set is durable.
 	Expired Ranges
 }
 

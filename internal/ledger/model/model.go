@@ -343,7 +343,9 @@ func (m *Model) recordID(op *store.Op, res store.Result) {
 	key := idKey{strings.Clone(op.Tenant), strings.Clone(op.Name), strings.Clone(id.Key), id.Ordinal}
 	o := *op.Options
 	o.ID, o.NewName = store.RequestID{}, strings.Clone(o.NewName)
-	stored := idRecord{op: store.Op{Kind: op.Kind, Member: strings.Clone(op.Member), Value: op.Value, Options: &o}, result: res}
+	stored := idRecord{
+		op: store.Op{Kind: op.Kind, Member: strings.Clone(op.Member), Value: op.Value, Options: &o}, result: res,
+	}
 	store.SetPayload(&stored.op, strings.Clone(store.Payload(op)))
 	if id.IsUUIDv7 {
 		m.uuidIDs[key] = stored
@@ -775,7 +777,8 @@ func (m *Model) expire(op *store.Op, e *entry, res store.Result) store.Result {
 // until they are swept, even if they have expired.
 func (m *Model) exceedsMaxNames(op *store.Op) bool {
 	t := m.tenants[op.Tenant]
-	if m.maxNames == nil || t == nil || !op.Kind.CreatesName() || naming.IsHidden(op.Name) || m.find(op.Tenant, op.Name) != nil {
+	if m.maxNames == nil || t == nil || !op.Kind.CreatesName() || naming.IsHidden(op.Name) ||
+		m.find(op.Tenant, op.Name) != nil {
 		return false
 	}
 	after := t.visibleCount()
@@ -907,7 +910,8 @@ func (m *Model) List(req store.ListRequest) store.ListPage {
 				continue
 			}
 			e := m.find(req.Tenant, name)
-			if e == nil || req.Type != store.TypeNone && e.kind != req.Type || naming.IsHidden(name) != (req.Target == store.ListHiddenNames) {
+			if e == nil || req.Type != store.TypeNone && e.kind != req.Type ||
+				naming.IsHidden(name) != (req.Target == store.ListHiddenNames) {
 				continue
 			}
 			entries = append(entries, store.ListEntry{

@@ -65,9 +65,10 @@ func (s *Storage) IsWorthCheckpoint(hasRemovals bool, r Retention, exhaustive bo
 	return false, nil
 }
 
-// Compact does a bounded part of the work of freeing the space of deleted keys, which Pebble would do only as a side effect
-// of further writes. It reports whether the caller should call it again soon. Unless exhaustive is true, it leaves garbage
-// that is small in relation to the live data around it. It must not run concurrently with itself.
+// Compact does a bounded part of the work of freeing the space of deleted keys, which Pebble would
+// do only as a side effect of further writes. It reports whether the caller should call it again
+// soon. Unless exhaustive is true, it leaves garbage that is small in relation to the live data
+// around it. It must not run concurrently with itself.
 func (s *Storage) Compact(ctx context.Context, exhaustive bool) (more bool, err error) {
 	if !s.opts.DisableCompactions {
 		more, err = s.compactNext(ctx, exhaustive)
@@ -192,7 +193,8 @@ func (r *compactionPass) begin(db *pebble.DB, levels [][]pebble.SSTableInfo, exh
 	return nil
 }
 
-// bytesBefore returns the size of the tables that precede the last matching one. Level 0 is listed from oldest to newest.
+// bytesBefore returns the size of the tables that precede the last matching one. Level 0 is listed
+// from oldest to newest.
 func bytesBefore(tables []pebble.SSTableInfo, matches func(*pebble.SSTableInfo) bool) (size uint64) {
 	var sum uint64
 	for i := range tables {

@@ -21,7 +21,8 @@ func TestInterruptedRewrite(t *testing.T) {
 	s = mustOpen(t, opts)
 	defer s.Close()
 	var values string
-	if err := s.Scan(kv.NameData, func(_, value []byte) error { values += string(value); return nil }); err != nil || values != "value" {
+	err := s.Scan(kv.NameData, func(_, value []byte) error { values += string(value); return nil })
+	if err != nil || values != "value" {
 		t.Errorf("got %q, %v; want the value", values, err)
 	}
 	poll.Until(t, "Compact to finish", func() bool {

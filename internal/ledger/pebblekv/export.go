@@ -19,7 +19,8 @@ const exportTableBytes = 8 << 20
 // ExportFilter returns the value to export for a key, or keep == false to omit the key.
 type ExportFilter func(key, value []byte) (exported []byte, keep bool, err error)
 
-// Export calls emit with a series of new sstables that hold the keys of span that filter keeps. emit must not retain the slice.
+// Export calls emit with a series of new sstables that hold the keys of span that filter keeps.
+// emit must not retain the slice.
 func (s *Storage) Export(ctx context.Context, span kv.Range, filter ExportFilter, emit func(table []byte) error) error {
 	return exportTables(ctx, writerOptions(&s.opts, s.db.TableFormat()), emit, func(add kv.VisitFunc) error {
 		return s.Scan(span, func(key, value []byte) error {

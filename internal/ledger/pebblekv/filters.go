@@ -15,8 +15,8 @@ const (
 	smallPairBytes = 8
 )
 
-// FilterBytes estimates the size of the Bloom filters that lookups use. It omits the expiry index, which is only scanned,
-// and UUIDv7s, which are rarely looked up once they are old.
+// FilterBytes estimates the size of the Bloom filters that lookups use. It omits the expiry index,
+// which is only scanned, and UUIDv7s, which are rarely looked up once they are old.
 func FilterBytes(tables []pebble.SSTableInfo, bitsPerKey int64) int64 {
 	var keys uint64
 	for i := range tables {

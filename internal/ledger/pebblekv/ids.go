@@ -72,7 +72,8 @@ func (s *storedIDIndex) mayContain(uuid string) bool {
 		return false
 	}
 	for i := len(window.summaries) - 1; i >= 0; i-- {
-		if summary := &window.summaries[i]; uuid >= summary.minID && uuid <= summary.maxID && summary.filter.MayContain(uuidHash(uuid)) {
+		summary := &window.summaries[i]
+		if uuid >= summary.minID && uuid <= summary.maxID && summary.filter.MayContain(uuidHash(uuid)) {
 			return true
 		}
 	}
@@ -157,11 +158,14 @@ func uuidHash(uuid string) uint64 {
 // MayContainID implements kv.Storage.
 func (s *Storage) MayContainID(uuid string) bool { return s.storedIDs.Load().mayContain(uuid) }
 
-// IndexIDs lets MayContainID exclude the IDs from the given log time on. It reads the largest stored ID of each window, and
-// the max clock skew keeps the number of such windows small. It must not run concurrently with Write.
+// IndexIDs lets MayContainID exclude the IDs from the given log time on. It reads the largest
+// stored ID of each window, and the max clock skew keeps the number of such windows small. It must
+// not run concurrently with Write.
 func (s *Storage) IndexIDs(time int64) error {
 	index := &storedIDIndex{firstWindow: uint64(max(time, 0)) >> windowBits, windows: make(map[uint64]*idWindow)}
-	it, err := s.db.NewIter(&pebble.IterOptions{LowerBound: windowStart(index.firstWindow), UpperBound: []byte{kv.PrefixUUID + 1}})
+	it, err := s.db.NewIter(&pebble.IterOptions{
+		LowerBound: windowStart(index.firstWindow), UpperBound: []byte{kv.PrefixUUID + 1},
+	})
 	if err != nil {
 		return err
 	}
@@ -180,7 +184,9 @@ func (s *Storage) IndexIDs(time int64) error {
 // shares the summaries, which are only appended to.
 func (s *Storage) updateStoredIDs(update func(*storedIDIndex)) {
 	old := s.storedIDs.Load()
-	index := &storedIDIndex{firstWindow: old.firstWindow, windows: make(map[uint64]*idWindow, len(old.windows)), bytes: old.bytes}
+	index := &storedIDIndex{
+		firstWindow: old.firstWindow, windows: make(map[uint64]*idWindow, len(old.windows)), bytes: old.bytes,
+	}
 	for n, window := range old.windows {
 		clone := *window
 		index.windows[n] = &clone

@@ -70,8 +70,8 @@ func (o *Options) setDefaults() {
 
 // Storage implements kv.Storage with a Pebble database.
 //
-// Pebble's WAL and memtable are unused. Write stores a write set as sstables, and installs them with one atomic, durable
-// ingest. Open therefore always finds a complete checkpoint.
+// Pebble's WAL and memtable are unused. Write stores a write set as sstables, and installs them
+// with one atomic, durable ingest. Open therefore always finds a complete checkpoint.
 type Storage struct {
 	opts Options
 	db   *pebble.DB
@@ -167,8 +167,9 @@ func (s *Storage) Get(key []byte) ([]byte, error) {
 	return value, closer.Close()
 }
 
-// GetSorted looks up the keys that refs point to, which must be sorted. For each stored key, it calls found with the key's
-// value in keys and with its stored value, which is valid only during the call. It is cheaper than Fetch if the keys are dense.
+// GetSorted looks up the keys that refs point to, which must be sorted. For each stored key, it
+// calls found with the key's value in keys and with its stored value, which is valid only during
+// the call. It is cheaper than Fetch if the keys are dense.
 func (s *Storage) GetSorted(keys *kv.Buffer, refs []kv.Ref, found func(tag, value []byte) error) error {
 	if len(refs) == 0 {
 		return nil

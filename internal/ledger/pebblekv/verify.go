@@ -41,8 +41,8 @@ func (s *Storage) Tables() (names []string, err error) {
 	return slices.Compact(names), err
 }
 
-// Verify verifies the checksums and the order of all sstables, and then calls checkValues. ClassifyCorruption takes an error
-// of checkValues for corruption, unless it comes from the operating system.
+// Verify verifies the checksums and the order of all sstables, and then calls checkValues. ClassifyCorruption
+// takes an error of checkValues for corruption, unless it comes from the operating system.
 func (s *Storage) Verify(checkValues func() error) error {
 	tables, err := s.Tables()
 	for i := 0; i < len(tables) && err == nil; i++ {

@@ -41,8 +41,8 @@ func (s *Storage) Write(ctx context.Context, w *kv.WriteSet) error {
 	return nil
 }
 
-// Delete deletes keys outside of a checkpoint. They must have been added in key order, and no write set may contain them.
-// It must not run concurrently with Compact.
+// Delete deletes keys outside of a checkpoint. They must have been added in key order, and no write
+// set may contain them. It must not run concurrently with Compact.
 func (s *Storage) Delete(ctx context.Context, keys *kv.Buffer) error {
 	defer s.writes.Add(1)
 	return s.ingestTable(ctx, func(w *sstable.Writer) error {
@@ -195,7 +195,9 @@ func (t *checkpointTables) writeIDs(ctx context.Context, ids *kv.Buffer) (summar
 		for i := from; i < to; i++ {
 			filter.Add(uuidHash(uuid(i)))
 		}
-		summaries = append(summaries, idSummary{minID: strings.Clone(uuid(from)), maxID: strings.Clone(uuid(to - 1)), filter: filter})
+		summaries = append(summaries, idSummary{
+			minID: strings.Clone(uuid(from)), maxID: strings.Clone(uuid(to - 1)), filter: filter,
+		})
 
 		// refs[firstNew:to] sort after the window's stored IDs. If there are enough of them, write all
 		// earlier IDs first, so that refs[firstNew:to] get their own sstables.

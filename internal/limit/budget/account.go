@@ -204,7 +204,8 @@ func (a *Account) grow(bytes int64) (granted bool, err error) {
 	}
 	// Do not overtake a smaller waiter, or reservations that grow in small steps could starve it.
 	s, missing := b.missing(a, bytes)
-	if next := b.nextWaiter(s); next != nil && next.waiter.bytes <= bytes || !s.fits(missing) || b.exceedsOwnerLimit(a, bytes) {
+	next := b.nextWaiter(s)
+	if next != nil && next.waiter.bytes <= bytes || !s.fits(missing) || b.exceedsOwnerLimit(a, bytes) {
 		return false, nil
 	}
 	b.resize(a, bytes)

@@ -416,7 +416,8 @@ func (b *Budget) largeVictim(owner string) *Account {
 	now := b.now()
 	for _, a := range b.accounts {
 		bytes := a.reserved.Load()
-		if bytes <= SmallBytes || a.evicted || a.waiter != nil || a.state.Load() == stateWorking || owner != "" && a.owner != owner {
+		if bytes <= SmallBytes || a.evicted || a.waiter != nil || a.state.Load() == stateWorking ||
+			owner != "" && a.owner != owner {
 			continue
 		}
 		if age := now - time.Duration(a.since.Load()-a.stalledFor.Load()); age >= b.cfg.Stall || a.anonymous.Load() {

@@ -36,7 +36,9 @@ type testConn struct {
 // runBudgetTest runs test, closes all accounts, and checks that nothing remains reserved.
 func runBudgetTest(t *testing.T, maxConnections int, test func(*testing.T, *testBudget)) {
 	synctest.Test(t, func(t *testing.T) {
-		b := &testBudget{t: t, Budget: New(Config{ConnectionBytes: 8 * mib, LargeBytes: 8 * mib, Wait: testWait, Stall: testStall})}
+		b := &testBudget{
+			t: t, Budget: New(Config{ConnectionBytes: 8 * mib, LargeBytes: 8 * mib, Wait: testWait, Stall: testStall}),
+		}
 		b.group = b.NewGroup(maxConnections)
 		test(t, b)
 		for _, c := range b.conns {

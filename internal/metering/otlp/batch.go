@@ -118,7 +118,9 @@ func (b *batch) run(ctx context.Context) error {
 		}
 		b.readHashes = true
 	}
-	return &quipu.Error{Code: quipu.CodeBusy, Message: "too many concurrent requests write the same streams; nothing was applied"}
+	return &quipu.Error{
+		Code: quipu.CodeBusy, Message: "too many concurrent requests write the same streams; nothing was applied",
+	}
 }
 
 // logFailure logs the error of a task that follows the commit. The sender has no use for that error,
@@ -166,7 +168,8 @@ func (b *batch) try(ctx context.Context) (err error) {
 			break
 		}
 		p.outcome = b.plan(p)
-		p.warnings[AnonymousDuplicate] = p.outcome == Duplicate && !p.metric.resource.hasInstanceID && p.samples[countSample].value.Sign() > 0
+		p.warnings[AnonymousDuplicate] = p.outcome == Duplicate && !p.metric.resource.hasInstanceID &&
+			p.samples[countSample].value.Sign() > 0
 		if p.metric.isDelta && p.outcome >= SeriesLimit && !b.readHashes {
 			return errRetry // the point may be a duplicate, which is not a rejection
 		}
@@ -213,7 +216,8 @@ func (b *batch) read(ctx context.Context) error {
 	reads.stat(markName, &b.mark)
 	reads.stat(sweepName, &b.sweepPosition)
 	reads.stat(streamsName, &streamCount)
-	b.counted, b.series = make(map[string]bool, len(b.points)), make(map[string]*series, len(b.points)*len(b.points[0].samples))
+	b.counted = make(map[string]bool, len(b.points))
+	b.series = make(map[string]*series, len(b.points)*len(b.points[0].samples))
 	b.senders, b.unions = make(map[string]*sender), make(map[string]*union)
 	var streams []*stream
 	byID := make(map[string]*stream, len(b.points))
@@ -390,7 +394,9 @@ func (b *batch) planDelta(p *point) Outcome {
 	outcome := b.addIncrements(p)
 	if outcome == Accepted {
 		b.counted[p.id] = true
-		b.ops = append(b.ops, store.Op{Kind: store.OpAddItem, Tenant: b.tenant, Name: b.sliceOf(p.time), Member: p.id, Options: ifItemAbsent})
+		b.ops = append(b.ops, store.Op{
+			Kind: store.OpAddItem, Tenant: b.tenant, Name: b.sliceOf(p.time), Member: p.id, Options: ifItemAbsent,
+		})
 	}
 	return outcome
 }
@@ -413,7 +419,9 @@ func (b *batch) commit(ctx context.Context) error {
 	}
 	if b.newStreams > 0 { // a bound enforces the limit without a conflict between writers
 		bound := &store.Options{Upper: new(quipu.Int(b.maxStreams()))}
-		b.ops = append(b.ops, store.Op{Kind: store.OpAdd, Tenant: b.tenant, Name: streamsName, Value: quipu.Int(b.newStreams), Options: bound})
+		b.ops = append(b.ops, store.Op{
+			Kind: store.OpAdd, Tenant: b.tenant, Name: streamsName, Value: quipu.Int(b.newStreams), Options: bound,
+		})
 	}
 	b.ops = append(b.ops, b.tally.Ops()...)
 	watches := append(b.watches, b.watchHorizon())

@@ -51,7 +51,8 @@ func BenchmarkExport(b *testing.B) {
 			b.ResetTimer()
 			for _, body := range bodies {
 				req, _ := row.encoding.Decode(body, reserveAny)
-				if report, err := receiver.Export(context.Background(), "t", req); err != nil || report.Points[Accepted] != int64(row.points) {
+				report, err := receiver.Export(context.Background(), "t", req)
+				if err != nil || report.Points[Accepted] != int64(row.points) {
 					b.Fatal(report, err)
 				}
 			}
@@ -88,8 +89,10 @@ func benchmarkMetrics(kind string, points int, start time.Time, request int) pme
 	m := rm.ScopeMetrics().AppendEmpty().Metrics().AppendEmpty()
 	for i := range points {
 		p := testPoint{
-			name: "http.server.requests", attrs: attrs{"http.route": fmt.Sprint("/route/", i/4), "http.response.status_code": 200 + i%4},
-			delta: kind == "delta", start: start, time: start.Add(time.Duration(request+1) * time.Millisecond), value: float64(request + 1),
+			name:  "http.server.requests",
+			attrs: attrs{"http.route": fmt.Sprint("/route/", i/4), "http.response.status_code": 200 + i%4},
+			delta: kind == "delta", start: start, time: start.Add(time.Duration(request+1) * time.Millisecond),
+			value: float64(request + 1),
 		}
 		if kind == "histogram" {
 			p.name, p.unit = "http.server.request.duration", "s"

@@ -96,8 +96,8 @@ func (b *batch) fillBuckets(ctx context.Context) error {
 	return err
 }
 
-// fill adds the bounds of p to u, and gives p an output for each bound of u. A bucket that p lacks gets the increment of
-// the next lower bucket of p, because only those observations are certain to be in it.
+// fill adds the bounds of p to u, and gives p an output for each bound of u. A bucket that p lacks gets
+// the increment of the next lower bucket of p, because only those observations are certain to be in it.
 func (u *union) fill(p *point) {
 	own := p.samples[firstBucketSample:]
 	if slices.EqualFunc(own, u.buckets, func(a, b sample) bool { return a.bound == b.bound }) {
@@ -148,7 +148,9 @@ func (b *batch) unionOps() (ops []store.Op) {
 		ops = append(ops, header)
 		for i, s := range u.added {
 			name := u.boundName(int(u.header.Value.Floor()) + i)
-			ops = append(ops, store.Op{Kind: store.OpSet, Tenant: b.tenant, Name: name, Value: quipu.Int(int64(math.Float64bits(s.bound)))})
+			ops = append(ops, store.Op{
+				Kind: store.OpSet, Tenant: b.tenant, Name: name, Value: quipu.Int(int64(math.Float64bits(s.bound))),
+			})
 		}
 	}
 	return ops
@@ -163,7 +165,8 @@ func (b *batch) useUnion(p *point, createsSeries bool) {
 	}
 	// New buckets start from the values that were read, and other writers must not overlook them. Neither matters for a
 	// new histogram with all bounds, which is the common case.
-	if createsSeries && (count.kind != store.TypeNone || len(p.samples)-firstBucketSample < len(u.buckets) || p.warnings[BoundLimit]) {
+	if createsSeries &&
+		(count.kind != store.TypeNone || len(p.samples)-firstBucketSample < len(u.buckets) || p.warnings[BoundLimit]) {
 		b.watches = append(b.watches, store.Watch{Tenant: b.tenant, Name: count.name, If: count.guard})
 		if !u.fenced {
 			u.fenced = true

@@ -150,9 +150,9 @@ func (c *converter) points(md pmetric.Metrics) iter.Seq[point] {
 	}
 }
 
-// deltaPoints yields the points of one list, and returns false if yield does. A list has identical points if a Collector
-// has deleted the attribute that distinguished them. They are numbered and not added up, so that a retry is recognized
-// however the list is split.
+// deltaPoints yields the points of one list, and returns false if yield does. A list has identical
+// points if a Collector has deleted the attribute that distinguished them. They are numbered and
+// not added up, so that a retry is recognized however the list is split.
 func (c *converter) deltaPoints(m *metric, data pmetric.Metric, yield func(point) bool) bool {
 	seen := make(map[string]int)
 	for i := range pointCount(data) {
@@ -202,7 +202,8 @@ func (c *converter) cumulativePoints(m *metric, data pmetric.Metric, yield func(
 			if q, valid := c.point(m, data, j); valid && !ok {
 				p, ok = q, true
 			} else if valid && !p.merge(&q) {
-				c.report.add(Invalid, 1, m.otelName, errors.New("points of one stream and time have different bounds, or their sum overflows"))
+				c.report.add(Invalid, 1, m.otelName,
+					errors.New("points of one stream and time have different bounds, or their sum overflows"))
 			}
 			p.flags |= merged
 		}
@@ -297,7 +298,8 @@ func (c *converter) completeMetric(m *metric, data pmetric.Metric, scope identit
 	}
 	m.isDelta = temporality == pmetric.AggregationTemporalityDelta
 	var err error
-	if m.name, err = metricName(translated); err == nil && !m.isDelta && temporality != pmetric.AggregationTemporalityCumulative {
+	m.name, err = metricName(translated)
+	if err == nil && !m.isDelta && temporality != pmetric.AggregationTemporalityCumulative {
 		err = errors.New("the aggregation temporality must be delta or cumulative")
 	}
 	if err != nil {
@@ -329,7 +331,8 @@ func (c *converter) firstScope(m *metric, scope identity) string {
 	return c.scopes[key]
 }
 
-var errMetricName = fmt.Errorf("the name, with its unit, must have a letter or digit, and at most %d bytes", maxMetricBytes)
+var errMetricName = fmt.Errorf("the name, with its unit, must have a letter or digit, and at most %d bytes",
+	maxMetricBytes)
 
 func metricName(m otlptranslator.Metric) (string, error) {
 	if m.Name == "" || len(m.Name)+len(m.Unit) > maxMetricBytes {
@@ -509,13 +512,15 @@ func formatBound(bound float64) string {
 // hashBytes is the length of the hash in a point's ID.
 const hashBytes = 16
 
-// streamIdentity returns the identity of a stream whose attributes are in c.attributes. It is valid until the next call.
+// streamIdentity returns the identity of a stream whose attributes are in c.attributes. It is valid
+// until the next call.
 func (c *converter) streamIdentity(m *metric, h header) identity {
 	resource := m.resource.identity
 	if !m.isDelta && h.start != 0 && !m.polled {
 		resource = m.resource.processIdentity
 	}
-	c.identity = append(append(c.identity[:0], resource...), m.identity...).attributes(c.attributes).number(uint64(h.start))
+	c.identity = append(append(c.identity[:0], resource...), m.identity...).attributes(c.attributes).
+		number(uint64(h.start))
 	return c.identity
 }
 

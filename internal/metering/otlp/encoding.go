@@ -40,7 +40,8 @@ const bucketBytes = 2 << 10
 func (r *Request) reserveBuckets(n int) (err error) {
 	if r.filledBuckets += n; r.filledBuckets > limit.OTLPFilledBuckets {
 		return &quipu.Error{Code: quipu.CodeTooLarge, Field: "body", Message: fmt.Sprintf(
-			"histograms with differing bounds need more than %d buckets, so the rest was not counted; send fewer points at a time",
+			"histograms with differing bounds need more than %d buckets, so the rest was not counted; "+
+				"send fewer points at a time",
 			limit.OTLPFilledBuckets)}
 	}
 	if r.Reserve != nil && n > r.reservedBuckets {
@@ -76,8 +77,8 @@ func (r *Request) ExportBytes() int {
 	return min(size, batchBytes) + r.Points()*indexBytes
 }
 
-// Decode decodes a request. It first calls reserve with an estimate of the memory for the result, which can be a hundred
-// times the size of body. It returns the error of reserve, or a *quipu.Error with quipu.CodeInvalid.
+// Decode decodes a request. It first calls reserve with an estimate of the memory for the result, which can be
+// a hundred times the size of body. It returns the error of reserve, or a *quipu.Error with quipu.CodeInvalid.
 func (e Encoding) Decode(body []byte, reserve func(bytes int) error) (*Request, error) {
 	measure := measureProtobuf
 	if e == JSON {
@@ -178,7 +179,8 @@ var schema = [...][]messageType{
 	scopeMetricsMessage:    {1: scopeMessage, 2: metricMessage},
 	scopeMessage:           {3: keyValueMessage},
 	metricMessage: {
-		5: numbersMessage, 7: numbersMessage, 9: histogramMessage, 10: exponentialMessage, 11: summaryMessage, 12: keyValueMessage,
+		5: numbersMessage, 7: numbersMessage, 9: histogramMessage, 10: exponentialMessage,
+		11: summaryMessage, 12: keyValueMessage,
 	},
 	numbersMessage:          {1: numberPointMessage},
 	numberPointMessage:      {5: exemplarMessage, 7: keyValueMessage},

@@ -35,8 +35,10 @@ func TestMalformedBodies(t *testing.T) {
 	deepJSON := attribute + strings.Repeat(`{"arrayValue":{"values":[`, 100) + strings.Repeat(`]}}`, 100) + `}]}}]}`
 	for encoding, bodies := range map[Encoding][]string{
 		JSON: {
-			"", "null", "[]", "{", "{}{}", `{"resourceMetrics":[{}]`, `{"resourceMetrics":7}`, `{"resourceMetrics":[null]}`, deepJSON,
-			attribute + `{"intValue":1.5}}]}}]}`, attribute + `{"stringValue":{}}}]}}]}`, attribute + `{"boolValue":"true"}}]}}]}`,
+			"", "null", "[]", "{", "{}{}", `{"resourceMetrics":[{}]`, `{"resourceMetrics":7}`,
+			`{"resourceMetrics":[null]}`, deepJSON,
+			attribute + `{"intValue":1.5}}]}}]}`, attribute + `{"stringValue":{}}}]}}]}`,
+			attribute + `{"boolValue":"true"}}]}}]}`,
 			attribute + `{"bytesValue":"\""}}]}}]}`, attribute + `{"doubleValue":[]}}]}}]}`,
 		},
 		Protobuf: {
@@ -111,7 +113,8 @@ func TestJSONStopsAtFirstError(t *testing.T) {
 func TestLongJSONStringsAreReserved(t *testing.T) {
 	for _, unit := range []string{"x", `\n`, `é\n`, "\xff", "~"} {
 		for _, format := range []string{
-			`{"resourceMetrics":[{"schemaUrl":"%s"}]}`, `{"%s":1}`, `{"resourceMetrics":[{"resource":{"droppedAttributesCount":"%s"}}]}`,
+			`{"resourceMetrics":[{"schemaUrl":"%s"}]}`, `{"%s":1}`,
+			`{"resourceMetrics":[{"resource":{"droppedAttributesCount":"%s"}}]}`,
 		} {
 			body, reserved := fmt.Appendf(nil, format, strings.Repeat(unit, 1<<20)), 0
 			var before, after runtime.MemStats
@@ -130,7 +133,8 @@ func TestJSONMatchesPdata(t *testing.T) {
 	labels := attrs{"s": "\"é\n", "i": -1, "d": math.Inf(-1), "b": false, "y": []byte{0, 255}, "e": nil}
 	labels["m"] = attrs{"l": []any{0, "", attrs{}}}
 	p := testPoint{resource: labels, attrs: labels, unit: "s", start: epoch, bounds: []float64{-1, 0.1}}
-	generated, _ := new(pmetric.JSONMarshaler).MarshalMetrics(newRequest(p.at(epoch, 0), p.at(epoch, 1e-9, 0, math.MaxUint64, 2)).metrics)
+	generated, _ := new(pmetric.JSONMarshaler).MarshalMetrics(newRequest(p.at(epoch, 0),
+		p.at(epoch, 1e-9, 0, math.MaxUint64, 2)).metrics)
 	const written = `{"unknown":[{"a":1}],"resource_metrics":[{"resource":null,"scopeMetrics":[{"metrics":[
 		{"sum":{"aggregationTemporality":"AGGREGATION_TEMPORALITY_DELTA","is_monotonic":true,"dataPoints":[
 			{"asInt":-5,"timeUnixNano":1893499200000000001,"flags":"1"},{"asInt":"0"},{"asDouble":"1e3"}]}},

@@ -39,7 +39,8 @@ type fixture struct {
 func newFixture(t testing.TB, cfg metering.OTLPConfig) *fixture {
 	f := &fixture{t: t, tenant: "t"}
 	var err error
-	if f.Pool, err = pool.New(pool.Config{Store: memstore.New(memstore.Config{Now: f.now}), Limits: &f.limits}); err != nil {
+	f.Pool, err = pool.New(pool.Config{Store: memstore.New(memstore.Config{Now: f.now}), Limits: &f.limits})
+	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(f.Close)
@@ -49,7 +50,9 @@ func newFixture(t testing.TB, cfg metering.OTLPConfig) *fixture {
 
 // configure replaces the receiver, as a restart does.
 func (f *fixture) configure(cfg metering.OTLPConfig) {
-	f.receiver = NewReceiver(Config{Backend: f, Metering: metering.Config{OTLP: cfg}, Limits: &f.limits, Deadline: time.Hour})
+	f.receiver = NewReceiver(Config{
+		Backend: f, Metering: metering.Config{OTLP: cfg}, Limits: &f.limits, Deadline: time.Hour,
+	})
 }
 
 func (f *fixture) now() time.Time          { return epoch.Add(time.Duration(f.elapsed.Load())) }
@@ -130,7 +133,8 @@ func (f *fixture) export(want Outcome, points ...testPoint) *Report {
 func (f *fixture) heartbeat() {
 	f.t.Helper()
 	for range 1000 {
-		if _, err := f.try(testPoint{name: "heartbeat", delta: true, time: f.now()}); err == nil && len(f.list(sweepName)) == 0 {
+		_, err := f.try(testPoint{name: "heartbeat", delta: true, time: f.now()})
+		if err == nil && len(f.list(sweepName)) == 0 {
 			return
 		}
 	}
@@ -200,7 +204,9 @@ func (f *fixture) checkHistory() map[period]quipu.Decimal {
 		periods[p], _ = periods[p].Add(value)
 	}
 	want := f.list("")
-	maps.DeleteFunc(want, func(name string, d quipu.Decimal) bool { return d.Sign() == 0 || strings.Contains(name, "_bucket{") })
+	maps.DeleteFunc(want, func(name string, d quipu.Decimal) bool {
+		return d.Sign() == 0 || strings.Contains(name, "_bucket{")
+	})
 	for step, got := range totals {
 		maps.DeleteFunc(got, func(_ string, d quipu.Decimal) bool { return d.Sign() == 0 })
 		if !maps.Equal(got, want) {
@@ -247,7 +253,8 @@ func (f *fixture) checkBuckets() {
 		metric, labels, _ := quipu.ParseSeries(name)
 		if i, ok := findLabel(labels, "le"); ok {
 			bound, _ := strconv.ParseFloat(labels[i].Value, 64)
-			count := string(quipu.AppendLabels([]byte(strings.TrimSuffix(metric, "bucket")+"count"), slices.Delete(labels, i, i+1)))
+			count := string(quipu.AppendLabels([]byte(strings.TrimSuffix(metric, "bucket")+"count"),
+				slices.Delete(labels, i, i+1)))
 			if histograms[count] == nil {
 				histograms[count] = make(map[float64]int64)
 			}

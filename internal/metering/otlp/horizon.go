@@ -47,7 +47,10 @@ func unchanged(read *store.Result) store.Precondition {
 
 // setIfUnchanged returns an operation that sets a name, if it is still as a read found it.
 func (b *batch) setIfUnchanged(name string, read *store.Result, value int64) store.Op {
-	return store.Op{Kind: store.OpSet, Tenant: b.tenant, Name: name, Value: quipu.Int(value), Options: &store.Options{If: unchanged(read)}}
+	return store.Op{
+		Kind: store.OpSet, Tenant: b.tenant, Name: name, Value: quipu.Int(value),
+		Options: &store.Options{If: unchanged(read)},
+	}
 }
 
 // horizonOps returns the operations that must create or move the horizon before the batch is committed, if any.
@@ -175,7 +178,9 @@ func (b *batch) sweepStreams(ctx context.Context) ([]store.Op, error) {
 		return nil, err
 	}
 	ops = append(cutoffs, ops...) // the deletion of a sender must come later
-	position := store.Op{Kind: store.OpDelete, Tenant: b.tenant, Name: sweepName, Options: &store.Options{If: unchanged(&b.sweepPosition)}}
+	position := store.Op{
+		Kind: store.OpDelete, Tenant: b.tenant, Name: sweepName, Options: &store.Options{If: unchanged(&b.sweepPosition)},
+	}
 	if page.More {
 		var after int64
 		if _, err := fmt.Sscanf(strings.TrimPrefix(page.After, timePrefix), "%15x", &after); err != nil {
@@ -183,5 +188,7 @@ func (b *batch) sweepStreams(ctx context.Context) ([]store.Op, error) {
 		}
 		position.Kind, position.Value = store.OpSet, quipu.Int(after)
 	}
-	return append(ops, position, store.Op{Kind: store.OpAdd, Tenant: b.tenant, Name: streamsName, Value: quipu.Int(-deleted)}), nil
+	return append(ops, position, store.Op{
+		Kind: store.OpAdd, Tenant: b.tenant, Name: streamsName, Value: quipu.Int(-deleted),
+	}), nil
 }

@@ -118,7 +118,8 @@ func appendScalar(out []byte, token jsontext.Token, field protoreflect.FieldDesc
 	case kind == protoreflect.BoolKind && (token.Kind() == 't' || token.Kind() == 'f'):
 		out = protowire.AppendVarint(tag(protowire.VarintType), protowire.EncodeBool(token.Bool()))
 	case kind == protoreflect.EnumKind && field.Enum().Values().ByName(protoreflect.Name(text)) != nil:
-		out = protowire.AppendVarint(tag(protowire.VarintType), uint64(field.Enum().Values().ByName(protoreflect.Name(text)).Number()))
+		out = protowire.AppendVarint(tag(protowire.VarintType),
+			uint64(field.Enum().Values().ByName(protoreflect.Name(text)).Number()))
 	case kind == protoreflect.DoubleKind:
 		var value float64
 		value, err = strconv.ParseFloat(text, 64)
@@ -131,7 +132,9 @@ func appendScalar(out []byte, token jsontext.Token, field protoreflect.FieldDesc
 		out = protowire.AppendFixed64(tag(protowire.Fixed64Type), uint64(signed))
 	case kind == protoreflect.StringKind, kind == protoreflect.BytesKind, kind == protoreflect.BoolKind:
 		err = strconv.ErrSyntax
-	default: // a varint; the only fields in zigzag encoding are the scale and offsets of exponential buckets, which are unused
+	default:
+		// A varint; the only fields in zigzag encoding are the scale and offsets of exponential buckets,
+		// which are unused.
 		signed, err = strconv.ParseInt(text, 10, 64)
 		out = protowire.AppendVarint(tag(protowire.VarintType), uint64(signed))
 	}

@@ -24,7 +24,9 @@ func TestModel(t *testing.T) {
 	}
 	for seed := range seeds {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
-			m := &model{fixture: newFixture(t, defaults), rand: rand.New(rand.NewPCG(uint64(seed), 0)), want: make(map[string]int64)}
+			m := &model{
+				fixture: newFixture(t, defaults), rand: rand.New(rand.NewPCG(uint64(seed), 0)), want: make(map[string]int64),
+			}
 			m.injectFaults(m.rand, m.useOtherNode)
 			for i := range m.senders {
 				m.senders[i] = modelSender{id: i, metric: "m", start: m.now(), delta: i%2 == 0, histogram: i%4 < 2}
@@ -238,9 +240,9 @@ func (m *model) compare() {
 	m.checkStreamCount()
 }
 
-// TestModelOfRules is like TestModel for whole exports of long-running processes. It covers new series with old start
-// times, resources that flap, deleted attributes, changing bounds, invalid sums and unknown start times. With outages, state
-// is deleted and counts may be lost, but never counted twice.
+// TestModelOfRules is like TestModel for whole exports of long-running processes. It covers new series
+// with old start times, resources that flap, deleted attributes, changing bounds, invalid sums and
+// unknown start times. With outages, state is deleted and counts may be lost, but never counted twice.
 func TestModelOfRules(t *testing.T) {
 	seeds := 24
 	if testing.Short() {
@@ -298,7 +300,9 @@ func (m *rulesModel) restart(p *modelProcess) {
 }
 
 func (m *rulesModel) collect(p *modelProcess) {
-	base := testPoint{resource: attrs{"service.instance.id": p.id, "added": m.rand.IntN(2)}, start: p.start, delta: p.delta}
+	base := testPoint{
+		resource: attrs{"service.instance.id": p.id, "added": m.rand.IntN(2)}, start: p.start, delta: p.delta,
+	}
 	if p.id == 0 { // no instance ID
 		base.resource = nil
 	}

@@ -14,7 +14,8 @@
 //	o/t/ID...    the time of a stream's newest point, and its layout; the revision guards the stream's values. If the
 //	             stream has a start time, the name continues with the ID of its sender and that time.
 //	o/v/ID/N     value N of a stream
-//	o/t/SENDER   the record of a sender (sender.go); o/v/SENDER/0 is its cutoff, and o/v/SENDER/1 counts its streams by start time
+//	o/t/SENDER   the record of a sender (sender.go); o/v/SENDER/0 is its cutoff, and o/v/SENDER/1
+//	             counts its streams by start time
 //	o/f/PREFIX   the tombstone of the deleted senders whose IDs start with PREFIX
 //	o/b/METRIC   the number and the hash of a histogram's bounds (bounds.go); o/b/METRIC/N is bound N, as IEEE 754 bits
 //	o/d/TIME     the set of the hashes of the delta points in the time slice that starts at TIME, and of the series that
@@ -25,8 +26,8 @@
 //  1. An increment and the state that records it are in one atomic group, with a precondition on that state.
 //  2. Every group watches the horizon, and holds no point older than the horizon.
 //  3. The horizon never decreases. State is deleted only if it is older than the stored horizon, never by an expiry.
-//  4. A stream without state counts in full only if it started at or after the horizon or its sender's cutoff, so it never
-//     had state.
+//  4. A stream without state counts in full only if it started at or after the horizon or its
+//     sender's cutoff, so it never had state.
 //
 // The one exception to invariant 3 follows a rewind of log time. See horizonOps.
 package otlp

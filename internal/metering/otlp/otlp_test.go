@@ -35,7 +35,9 @@ func many(p testPoint, n int) []testPoint {
 }
 
 func TestNames(t *testing.T) {
-	service := attrs{"service.name": "web", "service.namespace": "shop", "service.instance.id": "1", "host.name": "h", "os": "x"}
+	service := attrs{
+		"service.name": "web", "service.namespace": "shop", "service.instance.id": "1", "host.name": "h", "os": "x",
+	}
 	for _, row := range []struct {
 		point testPoint
 		keep  []string
@@ -43,11 +45,20 @@ func TestNames(t *testing.T) {
 	}{
 		{testPoint{name: "http.sent", unit: "By", resource: service}, nil, `http_sent_bytes_total{job="shop/web"}`},
 		{testPoint{name: "9 lives_total", unit: "{life}"}, nil, `_9_lives_total`},
-		{testPoint{resource: service}, []string{"host.name", "service.instance.id"}, `m_total{host_name="h",instance="1",job="shop/web"}`},
+		{
+			testPoint{resource: service}, []string{"host.name", "service.instance.id"},
+			`m_total{host_name="h",instance="1",job="shop/web"}`,
+		},
 		{testPoint{resource: service, attrs: attrs{"job": "j", "os": "y"}}, []string{"os"}, `m_total{job="shop/web",os="y"}`},
 		{testPoint{attrs: attrs{"a.b": "1", "a_b": "2", "a/b": "3", "a0": "4"}}, nil, `m_total{a0="4",a_b="1;3;2"}`},
-		{testPoint{attrs: attrs{"": "1", "__name__": "2", "3": "3", "e": ""}}, nil, `m_total{key_="1",key_3="3",key_name_="2"}`},
-		{testPoint{attrs: attrs{"b": true, "d": 0.5, "i": 7, "l": []any{"x"}}}, nil, `m_total{b="true",d="0.5",i="7",l="[\"x\"]"}`},
+		{
+			testPoint{attrs: attrs{"": "1", "__name__": "2", "3": "3", "e": ""}}, nil,
+			`m_total{key_="1",key_3="3",key_name_="2"}`,
+		},
+		{
+			testPoint{attrs: attrs{"b": true, "d": 0.5, "i": 7, "l": []any{"x"}}}, nil,
+			`m_total{b="true",d="0.5",i="7",l="[\"x\"]"}`,
+		},
 		{testPoint{attrs: attrs{"v": "a\n\\\x00\xff\u0085é"}}, nil, "m_total{v=\"a\\n\\\\\uFFFD\uFFFD\uFFFDé\"}"},
 		{testPoint{attrs: attrs{"v": strings.Repeat("x", 499)}}, nil, `m_total{v="` + strings.Repeat("x", 499) + `"}`},
 		{testPoint{attrs: attrs{"v": strings.Repeat("x", 500)}}, nil, `m_total{otel_metric_overflow="true"}`},
@@ -67,9 +78,11 @@ func TestIdentity(t *testing.T) {
 	}
 	variants := []testPoint{
 		{}, {name: "m_total"}, {unit: "1"}, {start: second(-1)},
-		{resource: attrs{"a": "1"}}, {resource: attrs{"a": 1}}, {resource: attrs{"a": 1.0}}, {resource: attrs{"a": []byte("1")}},
+		{resource: attrs{"a": "1"}}, {resource: attrs{"a": 1}}, {resource: attrs{"a": 1.0}},
+		{resource: attrs{"a": []byte("1")}},
 		{resource: attrs{"a1": ""}}, {resource: attrs{"a": nil}}, {resource: attrs{"a": true}}, {resource: attrs{"a": false}},
-		{resource: attrs{"a": []any{"1"}}}, {resource: attrs{"a": []any{[]any{}, "1"}}}, {resource: attrs{"a": []any{[]any{"1"}}}},
+		{resource: attrs{"a": []any{"1"}}}, {resource: attrs{"a": []any{[]any{}, "1"}}},
+		{resource: attrs{"a": []any{[]any{"1"}}}},
 		{resource: attrs{"a": attrs{"x": 1, "y": 2, "z": 3}, "b": 1, "c": 2}},
 		{resource: attrs{"a": attrs{"x": 2, "y": 1, "z": 3}, "b": 1, "c": 2}},
 		{attrs: attrs{"a1": ""}}, {attrs: attrs{"a1": "", "b": "", "c": ""}},
@@ -163,7 +176,8 @@ func TestDelta(t *testing.T) {
 	p := testPoint{delta: true}
 	f.export(Accepted, p.at(epoch, 0))
 	f.check("m_total", "0")
-	if report, _ := f.try(p.at(second(1), 1), p.at(second(1), 1), p.at(second(1), 2), p.at(second(-999), 1)); report.Points[Duplicate] != 1 {
+	report, _ := f.try(p.at(second(1), 1), p.at(second(1), 1), p.at(second(1), 2), p.at(second(-999), 1))
+	if report.Points[Duplicate] != 1 {
 		t.Errorf("got outcomes %v, want one duplicate", report.Points)
 	}
 	f.export(Duplicate, p.at(second(-999), 1), p.at(second(1), 2))
@@ -189,7 +203,9 @@ func TestSliceAtHorizon(t *testing.T) {
 
 func TestHistograms(t *testing.T) {
 	f := newFixture(t, defaults)
-	h := testPoint{unit: "s", start: epoch, attrs: attrs{"le": "x", "z": 1}, bounds: []float64{math.Copysign(0, -1), 1e300, math.Inf(1)}}
+	h := testPoint{
+		unit: "s", start: epoch, attrs: attrs{"le": "x", "z": 1}, bounds: []float64{math.Copysign(0, -1), 1e300, math.Inf(1)},
+	}
 	f.export(Accepted, h.at(second(1), 5.5, 0, 2, 0, 0))
 	f.export(Accepted, h.at(second(3), -1.25, 2, 2, 0, 0))
 	f.export(Duplicate, h.at(second(2), 4, 1, 2, 0, 0))
@@ -197,7 +213,8 @@ func TestHistograms(t *testing.T) {
 	f.export(Accepted, h.at(second(3), -1, 1, 0, 1, 0))
 	f.export(Duplicate, h.at(second(3), -1, 1, 0, 1, 0))
 	f.check(`m_seconds_count{z="1"}`, "6", `m_seconds_sum{z="1"}`, "-2.25",
-		`m_seconds_bucket{le="0",z="1"}`, "3", `m_seconds_bucket{le="1e+300",z="1"}`, "5", `m_seconds_bucket{le="+Inf",z="1"}`, "6")
+		`m_seconds_bucket{le="0",z="1"}`, "3", `m_seconds_bucket{le="1e+300",z="1"}`, "5",
+		`m_seconds_bucket{le="+Inf",z="1"}`, "6")
 	f.checkHistory()
 }
 
@@ -302,7 +319,8 @@ func TestHistory(t *testing.T) {
 func TestHistogramFixesTimeZone(t *testing.T) {
 	f := newFixture(t, defaults)
 	f.export(Accepted, testPoint{delta: true}.at(epoch, 1, 1))
-	if calendar, err := metering.ReadCalendar(t.Context(), f, &metering.Config{}, f.tenant); err != nil || !calendar.Fixed {
+	calendar, err := metering.ReadCalendar(t.Context(), f, &metering.Config{}, f.tenant)
+	if err != nil || !calendar.Fixed {
 		t.Errorf("got %+v, %v, want a fixed time zone", calendar, err)
 	}
 }
@@ -364,7 +382,8 @@ func TestLargestGroups(t *testing.T) {
 	sum := testPoint{start: epoch, time: epoch, value: 0.5, resource: h.resource}
 	h.value = 0.5
 	small := testPoint{name: "s", delta: true, resource: attrs{"service.name": strings.Repeat("x", 470)}}.at(epoch, 0.5, 1)
-	if report := f.export(Accepted, slices.Concat(many(h, 4), many(sum, 300), many(small, 300))...); report.Warnings[Overflow] > 0 {
+	report := f.export(Accepted, slices.Concat(many(h, 4), many(sum, 300), many(small, 300))...)
+	if report.Warnings[Overflow] > 0 {
 		t.Errorf("%d points overflowed", report.Warnings[Overflow])
 	}
 	f.forget()
@@ -384,7 +403,8 @@ func TestSeriesLimit(t *testing.T) {
 	}
 	const overflow = `otel_metric_overflow="true"}`
 	f.check(`m_total{i="0"}`, "2", `m_total{i="1"}`, "2", `m_total{`+overflow, "3",
-		`h_count{`+overflow, "2", `h_sum{`+overflow, "3", `h_bucket{le="1",`+overflow, "1", `h_bucket{le="+Inf",`+overflow, "2")
+		`h_count{`+overflow, "2", `h_sum{`+overflow, "3", `h_bucket{le="1",`+overflow,
+		"1", `h_bucket{le="+Inf",`+overflow, "2")
 
 	var invented []testPoint
 	for i := range 1100 {
@@ -428,7 +448,8 @@ func TestConflicts(t *testing.T) {
 	f.do(store.Op{Kind: store.OpReset, Name: "rollup_total"})
 	f.do(store.Op{Kind: store.OpAddItem, Name: "set_total", Member: "x"})
 	f.before(store.OpAdd, "late", func() { f.do(store.Op{Kind: store.OpAddItem, Name: "late_total", Member: "x"}) })
-	report, err := f.try(point("big", 1, 9e18), point("rollup", 1, 9e18), point("set", 1, 5), point("late", 1, 5), point("ok", 1, 5))
+	report, err := f.try(point("big", 1, 9e18), point("rollup", 1, 9e18), point("set", 1, 5),
+		point("late", 1, 5), point("ok", 1, 5))
 	if err != nil || report.Points[Conflict] != 4 {
 		t.Fatalf("got %v, %v; want 4 conflicts", report, err)
 	}

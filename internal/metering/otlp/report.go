@@ -34,16 +34,21 @@ var outcomes = [outcomeCount]reason{
 		"baseline", "the first point of a series added nothing, because it may have been counted before",
 		"if this recurs, make the sender report the start time of each series, and set service.instance.id",
 	},
-	Duplicate:   {name: "duplicate"},
-	NoValue:     {name: "no_value"},
-	Ignored:     {name: "ignored"},
-	Unsupported: {"unsupported", "the delta sum is not monotonic", "for StatsD counters, set is_monotonic_counter; otherwise drop the metric"},
+	Duplicate: {name: "duplicate"},
+	NoValue:   {name: "no_value"},
+	Ignored:   {name: "ignored"},
+	Unsupported: {
+		"unsupported", "the delta sum is not monotonic",
+		"for StatsD counters, set is_monotonic_counter; otherwise drop the metric",
+	},
 	Invalid:     {"invalid", "the point is invalid", "correct the sender's instrumentation"},
 	TooOld:      {"too_old", "the point is older than the horizon", "check the sender's clock and --otlp-retention"},
 	TooNew:      {"too_new", "the point's time is too far in the future", "check the sender's clock"},
 	StreamLimit: {"stream_limit", "the tenant has too many streams", "send fewer attributes, or raise --otlp-max-streams"},
-	SeriesLimit: {"series_limit", "the tenant has no capacity for an overflow series", "raise --otlp-max-series or --tenant-max-names"},
-	Conflict:    {"conflict", "the name of the series is not a counter, or its value would overflow", "rename the metric"},
+	SeriesLimit: {
+		"series_limit", "the tenant has no capacity for an overflow series", "raise --otlp-max-series or --tenant-max-names",
+	},
+	Conflict: {"conflict", "the name of the series is not a counter, or its value would overflow", "rename the metric"},
 }
 
 // String returns a short name, such as "too_old".
@@ -87,7 +92,8 @@ var warnings = [warningCount]reason{
 		"do not let the Collector set start times; remove its processor metricstarttime",
 	},
 	UnverifiedStart: {
-		"unverified_start", "a first point that is not from an SDK counted in full, which is too much if the series is older than its start time",
+		"unverified_start",
+		"a first point that is not from an SDK counted in full, which is too much if the series is older than its start time",
 		"none if the start times are creation times; if the Collector sets them, remove its processor metricstarttime",
 	},
 	SharedStart: {
@@ -95,12 +101,20 @@ var warnings = [warningCount]reason{
 		"keep the job and the instance label of a running target, and create the SDK after forking",
 	},
 	MergedWithoutStart: {
-		"merged_without_start", "several series without start times arrive as one, which hides their restarts and replacements",
+		"merged_without_start",
+		"several series without start times arrive as one, which hides their restarts and replacements",
 		"keep the attributes that distinguish the series, and sum them in the query",
 	},
-	InvalidSum:     {"invalid_sum", "the sum is NaN or out of range, so only the counts were added", "record only finite values"},
-	InvalidBuckets: {"invalid_buckets", "the buckets are far from adding up to the count", "correct the sender's instrumentation"},
-	BoundLimit:     {"bound_limit", "the metric has had too many bounds, so new buckets were omitted", "use fixed bounds, under a new name"},
+	InvalidSum: {
+		"invalid_sum", "the sum is NaN or out of range, so only the counts were added", "record only finite values",
+	},
+	InvalidBuckets: {
+		"invalid_buckets", "the buckets are far from adding up to the count", "correct the sender's instrumentation",
+	},
+	BoundLimit: {
+		"bound_limit", "the metric has had too many bounds, so new buckets were omitted",
+		"use fixed bounds, under a new name",
+	},
 	Overflow: {
 		"overflow", "the point lost labels to a limit on series, in Quipu or in the SDK",
 		"send fewer and shorter attribute values; if the tenant is at --otlp-max-series, " +
@@ -173,7 +187,8 @@ func (r *Report) Rejected() (points int64, message string) {
 	for o := Unsupported; o < outcomeCount; o++ {
 		if n, e := r.Points[o], r.examples[&outcomes[o]]; n > 0 {
 			points += n
-			reasons = append(reasons, fmt.Sprintf("%d %s (first in %q: %s; %s)", n, o, e.metric, e.explanation, outcomes[o].remedy))
+			reasons = append(reasons,
+				fmt.Sprintf("%d %s (first in %q: %s; %s)", n, o, e.metric, e.explanation, outcomes[o].remedy))
 		}
 	}
 	return points, strings.Join(reasons, "; ")

@@ -74,7 +74,8 @@ func TestUnknownStart(t *testing.T) {
 
 func TestLateBaseline(t *testing.T) {
 	f := newFixture(t, defaults)
-	p, q := testPoint{resource: instance, start: epoch, edit: fromCollector}, testPoint{resource: instance, start: epoch, edit: fromCollector}
+	p, q := testPoint{resource: instance, start: epoch, edit: fromCollector},
+		testPoint{resource: instance, start: epoch, edit: fromCollector}
 	q.name = "q"
 	f.send(together(q.at(second(1), 1010), p.at(epoch, 1000), p.at(second(1), 1010)), UnverifiedStart)
 	f.send(together(p.at(epoch, 1000)))
@@ -172,11 +173,13 @@ func TestInstanceIDStandsForResource(t *testing.T) {
 		point   testPoint
 		streams int
 	}{
-		"other attribute":     {attrs{"host.name": "a"}, nil, testPoint{start: epoch}, 1},
-		"other job":           {attrs{"service.name": "a"}, attrs{"service.name": "b"}, testPoint{start: epoch}, 2},
-		"other namespace":     {attrs{"service.namespace": "a"}, nil, testPoint{start: epoch}, 2},
-		"fork":                {attrs{"process.pid": 1}, attrs{"process.pid": 2}, testPoint{start: epoch}, 2},
-		"empty ID":            {attrs{"service.instance.id": "", "host.name": "a"}, attrs{"service.instance.id": ""}, testPoint{start: epoch}, 2},
+		"other attribute": {attrs{"host.name": "a"}, nil, testPoint{start: epoch}, 1},
+		"other job":       {attrs{"service.name": "a"}, attrs{"service.name": "b"}, testPoint{start: epoch}, 2},
+		"other namespace": {attrs{"service.namespace": "a"}, nil, testPoint{start: epoch}, 2},
+		"fork":            {attrs{"process.pid": 1}, attrs{"process.pid": 2}, testPoint{start: epoch}, 2},
+		"empty ID": {
+			attrs{"service.instance.id": "", "host.name": "a"}, attrs{"service.instance.id": ""}, testPoint{start: epoch}, 2,
+		},
 		"without start times": {attrs{"host.name": "a"}, attrs{"host.name": "b"}, testPoint{}, 2},
 		"delta":               {attrs{"host.name": "a"}, attrs{"host.name": "b"}, testPoint{start: epoch, delta: true}, 2},
 	} {
@@ -219,7 +222,9 @@ func TestRestartInBuckets(t *testing.T) {
 		"large fall":           {h.at(epoch, 0, 10, 20, 0), h.at(second(1), 0, 25, 10, 0), 35, nil},
 		"count ahead":          {racing(h.at(epoch, 0, 9, 0, 0), 10), h.at(second(1), 0, 20, 0, 0), 10, nil},
 		"count behind":         {h.at(epoch, 0, 5, 5, 0), racing(h.at(second(1), 0, 7, 5, 0), 11), 1, nil},
-		"buckets that decay":   {h.at(epoch, 0, 90, 0, 0), racing(h.at(second(1), 0, 5, 0, 0), 99), 9, []Warning{Falling, InvalidBuckets}},
+		"buckets that decay": {
+			h.at(epoch, 0, 90, 0, 0), racing(h.at(second(1), 0, 5, 0, 0), 99), 9, []Warning{Falling, InvalidBuckets},
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			f := newFixture(t, defaults)
@@ -245,7 +250,8 @@ func TestHiddenRestartsAreReported(t *testing.T) {
 
 func TestFilledBucketsAreLimited(t *testing.T) {
 	var req Request
-	if err := errors.Join(req.reserveBuckets(limit.OTLPFilledBuckets), req.reserveBuckets(1)); !errors.Is(err, quipu.ErrTooLarge) {
+	err := errors.Join(req.reserveBuckets(limit.OTLPFilledBuckets), req.reserveBuckets(1))
+	if !errors.Is(err, quipu.ErrTooLarge) {
 		t.Errorf("got %v, want the request to be too large", err)
 	}
 }
@@ -264,7 +270,9 @@ func TestPointsOfOneStream(t *testing.T) {
 			f.try(together(part...)...)
 		}
 		got := f.list("")
-		for name, want := range map[string]int64{`m_total{i="0"}`: 16, `m_total{i="399"}`: 14, "h_count": 4, "h_sum": 6, `h_bucket{le="1"}`: 2} {
+		for name, want := range map[string]int64{
+			`m_total{i="0"}`: 16, `m_total{i="399"}`: 14, "h_count": 4, "h_sum": 6, `h_bucket{le="1"}`: 2,
+		} {
 			if got[name].Floor() != want {
 				t.Errorf("delta=%v: %s is %v, want %d", delta, name, got[name], want)
 			}
@@ -291,7 +299,8 @@ func TestOldSeriesJoinsMergedSeries(t *testing.T) {
 			sums, histograms = append(sums, p.at(second(i), float64(n))), append(histograms, h.at(second(i), float64(n), n, 0))
 		}
 		report, err := f.try(together(append(sums, histograms...)...)...)
-		if err != nil || report.Warnings[MergedWithoutStart] > 0 != (i > 0) || report.Points[Baseline] > 0 != (i < 2 || i == 3) {
+		if err != nil || report.Warnings[MergedWithoutStart] > 0 != (i > 0) ||
+			report.Points[Baseline] > 0 != (i < 2 || i == 3) {
 			t.Fatalf("export %d: got %+v, %v", i, report, err)
 		}
 	}
@@ -304,7 +313,9 @@ func TestSharedStart(t *testing.T) {
 	scrape := func(job, address string, start time.Time, want ...Warning) {
 		t.Helper()
 		f.advance(time.Second)
-		p := testPoint{resource: attrs{"service.name": job, "service.instance.id": address}, start: start, edit: fromCollector}
+		p := testPoint{
+			resource: attrs{"service.name": job, "service.instance.id": address}, start: start, edit: fromCollector,
+		}
 		f.send(many(p.at(f.now(), 100), 2), want...)
 	}
 	scrape("shop", "a:80", epoch, UnverifiedStart)
@@ -320,8 +331,10 @@ func TestSharedStart(t *testing.T) {
 
 func TestPointsThatCannotBeMerged(t *testing.T) {
 	f := newFixture(t, defaults)
-	p, a, b := testPoint{start: epoch}, testPoint{name: "h", start: epoch, bounds: []float64{1}}, testPoint{name: "h", start: epoch}
-	report := f.send(together(p.at(epoch, -1), p.at(epoch, 9e18), p.at(epoch, 9e18), a.at(epoch, 1, 1, 0), b.at(epoch, 1, 1)))
+	p, a, b := testPoint{start: epoch}, testPoint{name: "h", start: epoch, bounds: []float64{1}},
+		testPoint{name: "h", start: epoch}
+	report := f.send(together(p.at(epoch, -1), p.at(epoch, 9e18), p.at(epoch, 9e18),
+		a.at(epoch, 1, 1, 0), b.at(epoch, 1, 1)))
 	if report.Points[Invalid] != 3 || report.Points[Accepted] != 2 {
 		t.Errorf("got outcomes %v", report.Points)
 	}
@@ -349,8 +362,10 @@ func TestGaugesAreIgnored(t *testing.T) {
 
 func TestUnionOfBounds(t *testing.T) {
 	labels := attrs{"handle": "+Inf", "z": 1}
-	a, b := testPoint{delta: true, attrs: labels, bounds: []float64{1, 3}}, testPoint{delta: true, attrs: labels, bounds: []float64{0, 2, 3}}
-	subset, other := testPoint{delta: true, attrs: labels, bounds: []float64{2}}, testPoint{delta: true, bounds: []float64{2}}
+	a, b := testPoint{delta: true, attrs: labels, bounds: []float64{1, 3}},
+		testPoint{delta: true, attrs: labels, bounds: []float64{0, 2, 3}}
+	subset, other := testPoint{delta: true, attrs: labels, bounds: []float64{2}},
+		testPoint{delta: true, bounds: []float64{2}}
 	points := []testPoint{
 		a.at(second(1), 0, 1, 2, 4), b.at(second(2), 0, 10, 20, 40, 80), a.at(second(3), 0, 100, 200, 400),
 		subset.at(second(4), 0, 1000, 2000), other.at(second(4), 0, 1, 1),
@@ -437,7 +452,9 @@ type process struct {
 }
 
 func (p *process) add(name string, start time.Time, code int, value float64) {
-	p.series = append(p.series, testPoint{name: name, resource: p.resource, start: start, attrs: attrs{"code": code}, value: value})
+	p.series = append(p.series, testPoint{
+		name: name, resource: p.resource, start: start, attrs: attrs{"code": code}, value: value,
+	})
 }
 
 // flush exports the series, the newest first, and checks the number of baselines.
@@ -566,7 +583,9 @@ func TestNewSeriesOfOldProcess(t *testing.T) {
 		},
 	} {
 		for _, resource := range []attrs{nil, instance} {
-			t.Run(fmt.Sprint(name, resource), func(t *testing.T) { test(&process{fixture: newFixture(t, defaults), resource: resource}) })
+			t.Run(fmt.Sprint(name, resource), func(t *testing.T) {
+				test(&process{fixture: newFixture(t, defaults), resource: resource})
+			})
 		}
 	}
 }

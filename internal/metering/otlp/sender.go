@@ -10,8 +10,8 @@ package otlp
 //     stream that started then has therefore never been seen.
 //   - The number of streams per start time. If a Collector renames a series, the stream is unknown, but its value has
 //     been counted. The export then has no more points with that start time than before.
-//   - The tombstone. The cleanup deletes an idle sender's records, and leaves the horizon of that moment in a tombstone.
-//     If the sender returns, that becomes its cutoff.
+//   - The tombstone. The cleanup deletes an idle sender's records, and leaves the horizon of that
+//     moment in a tombstone. If the sender returns, that becomes its cutoff.
 //
 // All senders share 4,096 tombstones, and replicas without an instance ID share their records. Sharing can only raise a
 // cutoff, so it can cause a baseline, but no double count.
@@ -65,7 +65,10 @@ func (r *resource) pointsWithStart(start int64) int64 {
 const senderIDLength = 16
 
 func (c *converter) resource(data pmetric.ResourceMetrics, sorted []attribute) *resource {
-	r := &resource{data: data, labels: c.resourceLabels(sorted), identity: c.identity[:0].text(data.SchemaUrl()).attributes(sorted).digest()}
+	r := &resource{
+		data: data, labels: c.resourceLabels(sorted),
+		identity: c.identity[:0].text(data.SchemaUrl()).attributes(sorted).digest(),
+	}
 	process := c.identity[:0].text("process")
 	for _, a := range sorted {
 		switch a.key {
@@ -76,7 +79,8 @@ func (c *converter) resource(data pmetric.ResourceMetrics, sorted []attribute) *
 			process = process.text(a.key).value(a.value)
 		case "telemetry.sdk.name", "telemetry.sdk.language":
 			r.fromSDK = true
-		case "url.scheme", "http.scheme": // from the Prometheus receiver, which also copies a target's SDK attributes and scopes
+		case "url.scheme", "http.scheme":
+			// From the Prometheus receiver, which also copies a target's SDK attributes and scopes.
 			r.scraped = true
 		}
 	}
@@ -89,11 +93,13 @@ func (c *converter) resource(data pmetric.ResourceMetrics, sorted []attribute) *
 
 // isCollectorScope reports whether a scope is that of a Collector's component.
 func isCollectorScope(name string) bool {
-	return strings.HasPrefix(name, "github.com/open-telemetry/opentelemetry-collector") || strings.HasPrefix(name, "otelcol/")
+	return strings.HasPrefix(name, "github.com/open-telemetry/opentelemetry-collector") ||
+		strings.HasPrefix(name, "otelcol/")
 }
 
-// isPollingScope reports whether a scope is that of a receiver that polls a server, such as PostgreSQL. Unlike the Prometheus
-// receiver, it pairs the server's lifetime totals with its own start time, and uses one instance ID for many resources.
+// isPollingScope reports whether a scope is that of a receiver that polls a server, such as
+// PostgreSQL. Unlike the Prometheus receiver, it pairs the server's lifetime totals with its own
+// start time, and uses one instance ID for many resources.
 func isPollingScope(name string) bool {
 	return isCollectorScope(name) && strings.Contains(name, "receiver") && !strings.Contains(name, "prometheus")
 }
@@ -117,13 +123,15 @@ func (s *sender) layout() layout {
 	return layout{parts: 1, values: 2, flags: s.flags | parseLayout(s.record.Value.Fraction()).flags}
 }
 
-// warnOfLostBaseline warns if p, a first point that counts in full, may follow a baseline that was lost. A Collector that
-// marks unknown starts begins every stream at its start time, or a millisecond later if it has seen a restart.
+// warnOfLostBaseline warns if p, a first point that counts in full, may follow a baseline that was
+// lost. A Collector that marks unknown starts begins every stream at its start time, or a
+// millisecond later if it has seen a restart.
 //
-// Until one such mark has arrived, a lost baseline looks like a new series with a true creation time. That is normal, so
-// it has a separate warning, which the alerts exclude.
+// Until one such mark has arrived, a lost baseline looks like a new series with a true creation
+// time. That is normal, so it has a separate warning, which the alerts exclude.
 func (p *point) warnOfLostBaseline() {
-	if p.metric.straightFromSDK() || p.time-p.start <= int64(time.Millisecond) || p.samples[countSample].value.Sign() == 0 {
+	if p.metric.straightFromSDK() || p.time-p.start <= int64(time.Millisecond) ||
+		p.samples[countSample].value.Sign() == 0 {
 		return
 	}
 	if p.metric.collected && p.stream.sender.layout().flags&unknownStart != 0 {
@@ -172,8 +180,9 @@ func (p *point) mayBeNew() bool {
 	return s != nil && !p.metric.collected && s.cutoff.Existed && p.start >= max(s.cutoff.Value.Floor(), s.minCutoff)
 }
 
-// joinsRunningProcess reports whether the process has exported before, and the stream of p does not replace another. If a
-// Collector starts to rename a metric or to change its attributes, the number of points with that start time does not grow.
+// joinsRunningProcess reports whether the process has exported before, and the stream of p does not
+// replace another. If a Collector starts to rename a metric or to change its attributes, the number
+// of points with that start time does not grow.
 func (p *point) joinsRunningProcess() bool {
 	r, s := p.metric.resource, p.stream
 	if !s.siblings.MemberExisted {
@@ -219,8 +228,11 @@ func (b *batch) warnOfSharedStarts(ctx context.Context) error {
 	}
 	ops := make([]store.Op, len(b.firstPoints))
 	for i, p := range b.firstPoints {
-		series := slices.Clone(p.metric.identity).attributes(sortAttributes(nil, p.attributes)).number(uint64(p.start)).digest()
-		ops[i] = store.Op{Kind: store.OpAddItem, Tenant: b.tenant, Name: b.sliceOf(p.start), Member: hex.EncodeToString(series[:hashBytes])}
+		series := slices.Clone(p.metric.identity).attributes(sortAttributes(nil, p.attributes)).number(uint64(p.start)).
+			digest()
+		ops[i] = store.Op{
+			Kind: store.OpAddItem, Tenant: b.tenant, Name: b.sliceOf(p.start), Member: hex.EncodeToString(series[:hashBytes]),
+		}
 	}
 	results, err := metering.Commit(ctx, b.cfg.Backend, ops)
 	if err != nil {
@@ -232,8 +244,8 @@ func (b *batch) warnOfSharedStarts(ctx context.Context) error {
 	return nil
 }
 
-// raiseCutoffs returns the operations that move the cutoff of each sender past the given start time of a deleted stream.
-// A sender without a record needs none, because its tombstone is after all its streams.
+// raiseCutoffs returns the operations that move the cutoff of each sender past the given start time of a
+// deleted stream. A sender without a record needs none, because its tombstone is after all its streams.
 func (b *batch) raiseCutoffs(ctx context.Context, starts map[string]int64) (ops []store.Op, err error) {
 	var reads readSet
 	cutoffs := make(map[string]*store.Result)

@@ -174,7 +174,8 @@ func (b *batch) addIncrements(p *point) Outcome {
 	if p.metric.convention != nil && hasIncrement(b.changes) {
 		p.warnings[ClockSkew] = time.Duration(b.now-p.time).Abs() > maxRateSkew
 	}
-	if at.Before(b.calendar.ClosedBefore) { // a sender cannot correct a rejected point, so it counts in the first open hour
+	// A sender cannot correct a rejected point, so it counts in the first open hour.
+	if at.Before(b.calendar.ClosedBefore) {
 		at = b.calendar.ClosedBefore
 	}
 	// All series of a histogram are written, even with 0, so that they appear and become idle together.

@@ -21,8 +21,9 @@ type stream struct {
 	siblings store.Result // the number of the sender's streams with the same start time; see readSenders
 }
 
-// layout describes the values of a stream. It shares one counter with the stream's time, so that a point needs no further
-// read, and the cleanup finds both in one listing. The time is the whole part, and the layout is encoded in the fraction.
+// layout describes the values of a stream. It shares one counter with the stream's time, so that a
+// point needs no further read, and the cleanup finds both in one listing. The time is the whole
+// part, and the layout is encoded in the fraction.
 type layout struct {
 	bounds uint64      // point.bounds of the newest point
 	flags  streamFlags // of all points so far
@@ -83,8 +84,8 @@ func (p *point) activeTime() int64 {
 	return max(p.time, p.start)
 }
 
-// fell reports whether p has fewer observations than the stream, in total or in a bucket among its first n samples. If the
-// fall is not certain, a scrape may have read one bucket a moment before the next.
+// fell reports whether p has fewer observations than the stream, in total or in a bucket among its first
+// n samples. If the fall is not certain, a scrape may have read one bucket a moment before the next.
 func (s *stream) fell(p *point, n int) (fell, certain bool) {
 	// Taking such a scrape for a restart would count the previous count again. Only if the count has doubled is
 	// that the smaller error.
@@ -123,7 +124,9 @@ type comparison struct {
 
 // compare relates p to the stream, and sets the warnings of p. countsInFull applies to an unknown stream.
 func (s *stream) compare(p *point, countsInFull bool) comparison {
-	c := comparison{later: !s.known || p.activeTime() > s.time, baseline: !s.known && !countsInFull, shared: len(p.samples)}
+	c := comparison{
+		later: !s.known || p.activeTime() > s.time, baseline: !s.known && !countsInFull, shared: len(p.samples),
+	}
 	if s.known && p.bounds != s.layout.bounds {
 		c.shared = min(c.shared, firstBucketSample)
 	}

@@ -52,8 +52,8 @@ func dayNumber(date time.Time) int64 { return (date.Unix() - time.Time{}.Unix())
 // dateOf is the reverse of dayNumber.
 func dateOf(day int64) time.Time { return time.Unix(time.Time{}.Unix()+day*secondsPerDay, 0).UTC() }
 
-// periodAt returns the start and the exclusive end of the period that contains t. If a month is too short for the day of
-// q.StartDate, the period starts on its last day.
+// periodAt returns the start and the exclusive end of the period that contains t. If a month is too
+// short for the day of q.StartDate, the period starts on its last day.
 func (q Quota) periodAt(t time.Time, loc *time.Location) (start, end time.Time) {
 	if q.StartDate.IsZero() {
 		return q.Step.Period(t, loc)

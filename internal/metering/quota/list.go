@@ -132,7 +132,9 @@ func (s *Service) ListReservations(
 }
 
 // listNames returns a page of hidden names, and the calendar at its time. The last page has no After.
-func (s *Service) listNames(ctx context.Context, req store.ListRequest, prefix string) (*calendar, store.ListPage, error) {
+func (s *Service) listNames(
+	ctx context.Context, req store.ListRequest, prefix string,
+) (*calendar, store.ListPage, error) {
 	req.Target, req.Prefix = store.ListHiddenNames, prefix+req.Prefix
 	page, err := s.backend.List(ctx, req)
 	if err != nil {

@@ -17,7 +17,8 @@ import (
 	"github.com/quipudb/quipu/internal/testutil/memstore"
 )
 
-// model keeps every change of a quota, and computes each answer from them. It supports minutes, hours and totals in UTC.
+// model keeps every change of a quota, and computes each answer from them. It supports minutes,
+// hours and totals in UTC.
 type model struct {
 	now          time.Time
 	changes      []change
@@ -254,7 +255,9 @@ func (m *model) delete(quotas []Quota) (string, bool) {
 	}
 	delete(m.latest, identify(q))
 	previous := startOf(q, m.now.Add(-lengthOf(q)))
-	m.changes = slices.DeleteFunc(m.changes, func(c change) bool { return sameQuota(c.quota, q) && !c.at.Before(previous) })
+	m.changes = slices.DeleteFunc(m.changes, func(c change) bool {
+		return sameQuota(c.quota, q) && !c.at.Before(previous)
+	})
 	return "deleted=true", true
 }
 
@@ -354,7 +357,9 @@ func (m *model) advance(f *fixture, d time.Duration) {
 	for _, a := range m.reservations {
 		a.expired = a.expired || !m.now.Before(a.expiry)
 	}
-	maps.DeleteFunc(m.reservations, func(_ string, a *admission) bool { return !m.now.Before(a.expiry.Add(limit.SettleTime)) })
+	maps.DeleteFunc(m.reservations, func(_ string, a *admission) bool {
+		return !m.now.Before(a.expiry.Add(limit.SettleTime))
+	})
 }
 
 // jumpOrReset makes the clock jump ahead, or ends such a jump.
@@ -381,7 +386,9 @@ func (m *model) canDelete(q Quota) bool {
 func (m *model) randomRequest(rng *rand.Rand, seed uint64, step int) Request {
 	n := max(step/2-rng.IntN(12), 0)
 	own := rand.New(rand.NewPCG(seed, uint64(n)+1))
-	actions := []Action{Consume, Consume, Reserve, Reserve, Reserve, Reserve, Settle, Settle, Settle, Settle, SetUsage, Delete}
+	actions := []Action{
+		Consume, Consume, Reserve, Reserve, Reserve, Reserve, Settle, Settle, Settle, Settle, SetUsage, Delete,
+	}
 	r := Request{
 		Action:        actions[rng.IntN(len(actions))],
 		ID:            store.RequestID{Key: fmt.Sprint(n, "/", m.days)},

@@ -1,7 +1,7 @@
 // Package quota limits the amount that may be used per period of a tenant's calendar.
 //
-// A quota is identified by its tenant, name and step. Each request passes the limit. A request either consumes an amount, or
-// reserves an estimate and later settles the real amount.
+// A quota is identified by its tenant, name and step. Each request passes the limit. A request
+// either consumes an amount, or reserves an estimate and later settles the real amount.
 //
 // Every write is one store.OpQuota, which each replica decides with package quotarules. It reads and
 // updates several quotas atomically, and never conflicts with another request. This package does what
@@ -93,7 +93,8 @@ func (d *Denial) Unwrap() error {
 	s := &d.Status
 	if d.Amount.Cmp(s.Limit) > 0 {
 		return &quipu.Error{Code: quipu.CodeQuotaExceeded, Field: "amount", Message: fmt.Sprintf(
-			"amount %v is above the limit of %v %s of the quota %q, so waiting cannot help", d.Amount, s.Limit, perStep(s.Step), s.Name)}
+			"amount %v is above the limit of %v %s of the quota %q, so waiting cannot help",
+			d.Amount, s.Limit, perStep(s.Step), s.Name)}
 	}
 	message := fmt.Sprintf("quota %q exceeded: %v requested, but %v of %v %s remaining",
 		s.Name, d.Amount, s.Remaining, s.Limit, perStep(s.Step))

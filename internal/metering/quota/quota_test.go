@@ -383,7 +383,8 @@ func TestLargestRequest(t *testing.T) {
 		t.Errorf("got a reply of %d bytes: %s", len(reply), got)
 	}
 	f.expect(f.settle(id, largest), "overflow")
-	if got := f.settle(id, half); !strings.HasSuffix(got, quotas[7].Name+" 17:30 9223372036854775806.222222222222222222+0/"+largest) {
+	if got := f.settle(id, half); !strings.HasSuffix(got,
+		quotas[7].Name+" 17:30 9223372036854775806.222222222222222222+0/"+largest) {
 		t.Errorf("got %s", got)
 	}
 }
@@ -403,7 +404,8 @@ func TestInvalidRequests(t *testing.T) {
 	f.expect(f.reserve("r", "-1", time.Second, q), "invalid amount")
 	f.expect(f.reserve("r", "1", 0, q), "invalid ttlMs")
 	f.expect(f.reserve("r", "1", limit.MaxReservationTTL+time.Millisecond, q), "invalid ttlMs")
-	f.expect(f.do(Request{Action: Reserve, ReservationID: "r", Quotas: []Quota{q.by("1")}, TTLMs: math.MaxInt64}), "invalid ttlMs")
+	f.expect(f.do(Request{Action: Reserve, ReservationID: "r", Quotas: []Quota{q.by("1")}, TTLMs: math.MaxInt64}),
+		"invalid ttlMs")
 	f.expect(f.settle("r", "-1"), "invalid amount")
 	f.expect(f.settle("r", "1"), "no-reservation")
 	f.expect(f.reservation("r"), "no-reservation")
@@ -452,11 +454,13 @@ func TestZeroAmount(t *testing.T) {
 }
 
 func TestAmountPerQuota(t *testing.T) {
-	f, calls, tokens := newFixture(t, "UTC", noon), per(metering.Minute, "calls", "9"), per(metering.Hour, "tokens", "1000")
+	f, calls, tokens := newFixture(t, "UTC", noon), per(metering.Minute, "calls", "9"),
+		per(metering.Hour, "tokens", "1000")
 	f.expect(f.consume("k", "1", calls, tokens.by("400")), "calls 12:00 1+0/9, tokens 12:00 400+0/1000")
 	f.expect(f.consume("k", "1", calls, tokens.by("401")), "id-reused")
 	f.expect(f.consume("", "1", calls, tokens.by("601")), "tokens 12:00 400+0/1000, quota-exceeded")
-	f.expect(f.reserve("r", "1", time.Minute, calls, tokens.by("500")), "open calls 12:00 1+1/9, tokens 12:00 400+500/1000")
+	f.expect(f.reserve("r", "1", time.Minute, calls, tokens.by("500")),
+		"open calls 12:00 1+1/9, tokens 12:00 400+500/1000")
 	f.expect(f.reserve("r", "1", time.Minute, calls, tokens.by("501")), "id-reused")
 
 	f.expect(f.settle("r", "420"), "invalid amount") // it would count 420 calls
@@ -499,7 +503,9 @@ func TestSetUsage(t *testing.T) {
 func TestSetUsageIfUsed(t *testing.T) {
 	f, q := newFixture(t, "UTC", noon), per(metering.Total, "api", "5000")
 	set := func(used, ifUsed string) string {
-		return f.do(Request{Action: SetUsage, ID: store.RequestID{Key: "k"}, Quotas: []Quota{q.by(used)}, IfUsed: new(dec(ifUsed))})
+		return f.do(Request{
+			Action: SetUsage, ID: store.RequestID{Key: "k"}, Quotas: []Quota{q.by(used)}, IfUsed: new(dec(ifUsed)),
+		})
 	}
 	f.consume("", "1900", q)
 	f.consume("", "50", q)
@@ -579,7 +585,8 @@ func TestCancelAfterDenial(t *testing.T) {
 	f.expect(f.check(q), "q 12:00 900+0/1000")
 }
 
-// TestRetryWithTwoQuotas checks that calls that one quota has denied leave nothing in the other, so only one retry fits.
+// TestRetryWithTwoQuotas checks that calls that one quota has denied leave nothing in the other, so
+// only one retry fits.
 func TestRetryWithTwoQuotas(t *testing.T) {
 	for _, name := range []string{"consume", "reserve"} {
 		f, user := newFixture(t, "UTC", noon), per(metering.Hour, "user", "100")
@@ -821,7 +828,8 @@ func TestPeriods(t *testing.T) {
 
 // TestPeriodsPartitionTime checks that each period starts on its date, and where the previous one ends.
 func TestPeriodsPartitionTime(t *testing.T) {
-	for _, zone := range []string{"UTC", "America/Sao_Paulo", "America/Havana", "Pacific/Apia"} { // these skip or repeat midnights
+	// These skip or repeat midnights.
+	for _, zone := range []string{"UTC", "America/Sao_Paulo", "America/Havana", "Pacific/Apia"} {
 		loc, err := metering.LoadZone(zone)
 		if err != nil {
 			t.Fatal(err)
@@ -834,7 +842,8 @@ func TestPeriodsPartitionTime(t *testing.T) {
 					lastStart, lastEnd := q.periodAt(end.Add(-time.Millisecond), loc)
 					days := math.Round(end.Sub(start).Hours() / 24)
 					if !start.Equal(at) || !lastStart.Equal(start) || !lastEnd.Equal(end) || days > maxDays || days < maxDays-4 {
-						t.Fatalf("%v from %s: the period after %v is %v to %v, or %v to %v", step, date, at, start, end, lastStart, lastEnd)
+						t.Fatalf("%v from %s: the period after %v is %v to %v, or %v to %v",
+							step, date, at, start, end, lastStart, lastEnd)
 					}
 					at = end
 				}

@@ -15,19 +15,21 @@ import (
 type Action = quotarules.Action
 
 const (
-	// Consume adds the amount of each quota to its current period. If any amount exceeds the remainder, it fails with a *Denial.
+	// Consume adds the amount of each quota to its current period. If any amount exceeds the
+	// remainder, it fails with a *Denial.
 	Consume = quotarules.Consume
 	// Reserve is like Consume, but only holds the amounts until they are settled or the TTL has passed. A retry needs the
 	// same TTL, and succeeds only while the reservation is open. Later, it fails with quipu.CodeReservationClosed.
 	Reserve = quotarules.Reserve
-	// Settle ends a reservation, even an expired one, and adds the real amounts to its periods, whatever their limits. A retry
-	// changes nothing. If the reservation was settled with other amounts, it fails with quipu.CodeReservationClosed.
+	// Settle ends a reservation, even an expired one, and adds the real amounts to its periods,
+	// whatever their limits. A retry changes nothing. If the reservation was settled with other
+	// amounts, it fails with quipu.CodeReservationClosed.
 	Settle = quotarules.Settle
 	// SetUsage sets the usage in the current period of one quota to its amount. Reservations stay open. Unless List would
 	// return the quota, it fails with quipu.CodeNoQuota.
 	SetUsage = quotarules.SetUsage
-	// Delete removes one quota, if it exists. While any of its reservations is open, it fails with quipu.CodeReservationOpen.
-	// Request IDs and ended reservations remain, so their retries are still recognized.
+	// Delete removes one quota, if it exists. While any of its reservations is open, it fails with
+	// quipu.CodeReservationOpen. Request IDs and ended reservations remain, so their retries are still recognized.
 	Delete = quotarules.Delete
 )
 
@@ -42,7 +44,8 @@ type Request struct {
 	ReservationID string
 	// TTLMs is how long Reserve holds the amounts.
 	TTLMs int64
-	// DefaultAmount, unless it is nil, is the amount that Settle counts in the reservation's quotas that are not in Quotas.
+	// DefaultAmount, unless it is nil, is the amount that Settle counts in the reservation's quotas
+	// that are not in Quotas.
 	DefaultAmount *quipu.Decimal
 	// IfUsed, unless it is nil, makes SetUsage fail with quipu.CodePrecondition if the usage has another value.
 	IfUsed *quipu.Decimal
@@ -124,8 +127,8 @@ func validateNotNegative(field string, value quipu.Decimal) error {
 	return nil
 }
 
-// fingerprint identifies a request for its retries, which may have other limits and start dates. Fingerprints are stored,
-// so the result must never change.
+// fingerprint identifies a request for its retries, which may have other limits and start dates.
+// Fingerprints are stored, so the result must never change.
 func (r *Request) fingerprint() uint64 {
 	data := append(make([]byte, 0, 128), byte(r.Action))
 	for _, q := range r.Quotas {

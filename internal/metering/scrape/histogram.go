@@ -181,7 +181,9 @@ func (s *Snapshot) isHistogram(name string) bool {
 		}
 	}
 	for _, h := range s.families[name+suffixes[bucketPart]].histograms {
-		slices.SortFunc(h.samples, func(a, b *sample) int { return cmp.Or(cmp.Compare(a.part, b.part), cmp.Compare(a.bound, b.bound)) })
+		slices.SortFunc(h.samples, func(a, b *sample) int {
+			return cmp.Or(cmp.Compare(a.part, b.part), cmp.Compare(a.bound, b.bound))
+		})
 		shown := countShown(h.samples)
 		if shown > 0 && (shown < len(h.samples) || !h.isValid()) {
 			return false

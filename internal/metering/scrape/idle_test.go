@@ -14,10 +14,11 @@ import (
 )
 
 func (f *fixture) countMarkers(tenant string) (n int) {
-	err := metering.Scan(f.t.Context(), f, store.ListRequest{Target: store.ListHiddenNames, Tenant: tenant}, func(*store.ListEntry) error {
-		n++
-		return nil
-	})
+	err := metering.Scan(f.t.Context(), f, store.ListRequest{Target: store.ListHiddenNames, Tenant: tenant},
+		func(*store.ListEntry) error {
+			n++
+			return nil
+		})
 	if err != nil {
 		f.t.Fatal(err)
 	}
@@ -92,8 +93,10 @@ func (d dropBeforeWrite) Do(ctx context.Context, ops []store.Op, groups []store.
 
 func TestMarkersNeverCreateTenants(t *testing.T) {
 	f := newFixture(t)
-	f.Do(t.Context(), []store.Op{{Kind: store.OpAdd, Tenant: quipu.NodeTenant, Name: "n1/starts"}}, nil, make([]store.Result, 1))
-	f.expect(Request{Tenant: quipu.NodeTenant, MaxIdle: time.Hour}, "# TYPE quipu_counter untyped", `quipu_counter{name="n1/starts"} 0`)
+	f.Do(t.Context(), []store.Op{{Kind: store.OpAdd, Tenant: quipu.NodeTenant, Name: "n1/starts"}},
+		nil, make([]store.Result, 1))
+	f.expect(Request{Tenant: quipu.NodeTenant, MaxIdle: time.Hour},
+		"# TYPE quipu_counter untyped", `quipu_counter{name="n1/starts"} 0`)
 	f.expect(Request{Tenant: "empty", MaxIdle: time.Hour})
 
 	// The tenant t is deleted between the listing and the marker.

@@ -147,16 +147,19 @@ func TestMemoryLimit(t *testing.T) {
 	f.add(lines...)
 	read := func(prefix string, failure error) error {
 		reserved := 0
-		_, err := Read(t.Context(), f, Request{Tenant: "t", Prefix: prefix, ExpectedNames: 100_000, Reserve: func(n int) error {
-			if reserved+n > baseBytes+3<<19 {
-				return failure
-			}
-			reserved += n
-			return nil
-		}})
+		_, err := Read(t.Context(), f, Request{
+			Tenant: "t", Prefix: prefix, ExpectedNames: 100_000, Reserve: func(n int) error {
+				if reserved+n > baseBytes+3<<19 {
+					return failure
+				}
+				reserved += n
+				return nil
+			},
+		})
 		return err
 	}
-	if err := read("", quipu.ErrTooLarge); !errors.Is(err, quipu.ErrTooLarge) || !strings.Contains(err.Error(), "prefix=") {
+	err := read("", quipu.ErrTooLarge)
+	if !errors.Is(err, quipu.ErrTooLarge) || !strings.Contains(err.Error(), "prefix=") {
 		t.Errorf("whole tenant: got %v, want an error that suggests a prefix", err)
 	}
 	if err := read("m1", quipu.ErrTooLarge); err != nil {

@@ -53,7 +53,8 @@ func isExposable(metric string) bool {
 	return model.LegacyValidation.IsValidMetricName(metric)
 }
 
-// add adds a listed name, unless it is a hash or its revision is below idleBefore. It always adds the parts of a histogram.
+// add adds a listed name, unless it is a hash or its revision is below idleBefore. It always adds
+// the parts of a histogram.
 func (s *Snapshot) add(e *store.ListEntry, idleBefore uint64) {
 	if e.Type == store.TypeHash {
 		return

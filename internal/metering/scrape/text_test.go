@@ -188,7 +188,8 @@ func TestCollidingNames(t *testing.T) {
 			if r.IntN(2) == 0 {
 				lines = append(lines, name+`_bucket{le="+Inf"} 1`, name+"_count 1")
 			} else {
-				lines = append(lines, name+pick("", `{le="1"}`, `{le="1.0"}`, `{a="1"}`, `{quantile="x"}`)+pick(" 1", " 1", " -1", " set"))
+				lines = append(lines,
+					name+pick("", `{le="1"}`, `{le="1.0"}`, `{a="1"}`, `{quantile="x"}`)+pick(" 1", " 1", " -1", " set"))
 			}
 		}
 		checkNames(t, strings.Join(lines, "\n"))

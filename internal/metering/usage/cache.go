@@ -9,8 +9,8 @@ import (
 	"github.com/quipudb/quipu/internal/metering"
 )
 
-// A read takes a consensus round, as a commit does. So a request first tries to commit with what a recent request has read.
-// Its groups check everything that can have changed since:
+// A read takes a consensus round, as a commit does. So a request first tries to commit with what a
+// recent request has read. Its groups check everything that can have changed since:
 //
 //   - The calendar's watch covers the calendar and the list of ID hashes. It also fails if the deadlines were
 //     deleted with their tenant.
@@ -18,7 +18,8 @@ import (
 //     suspended. The estimate is the log time of the read, plus the time that has elapsed since.
 //   - If the tenant has erasures, the events' subjects must have no erasure marks.
 //
-// If a check fails, the request reads again. A rejection has no commit that could check it, so it never comes from the cache.
+// If a check fails, the request reads again. A rejection has no commit that could check it, so it
+// never comes from the cache.
 const (
 	// No group can detect that log time was set back, so cacheTTL is short. monotonicCacheTTL replaces it
 	// if that cannot happen.

@@ -14,7 +14,9 @@ import (
 // tenant's time zone or an RFC 3339 time, and must be the start of an hour that has begun. Close fixes the time zone.
 //
 // The call is idempotent. If a later time is already closed, it fails with quipu.CodePrecondition.
-func Close(ctx context.Context, b metering.Backend, cfg *metering.Config, tenant, before string) (c *metering.Calendar, err error) {
+func Close(
+	ctx context.Context, b metering.Backend, cfg *metering.Config, tenant, before string,
+) (c *metering.Calendar, err error) {
 	closing, err := parseBound("before", before)
 	if err != nil {
 		return nil, err
@@ -26,7 +28,8 @@ func Close(ctx context.Context, b metering.Backend, cfg *metering.Config, tenant
 		t := closing.in(c.Location)
 		switch thisHour, _ := metering.Hour.Period(c.Now, c.Location); {
 		case t.After(c.Now) || t.Unix() <= 0:
-			return quipu.Invalid("before", "must be after 1970 and in the past: the latest valid time is %s", formatTime(thisHour))
+			return quipu.Invalid("before", "must be after 1970 and in the past: the latest valid time is %s",
+				formatTime(thisHour))
 		case t.Before(c.ClosedBefore):
 			return &quipu.Error{Code: quipu.CodePrecondition, Field: "before", Message: fmt.Sprintf(
 				"usage is already closed before %s, and cannot be reopened", formatTime(c.ClosedBefore))}

@@ -48,7 +48,8 @@ func TestClose(t *testing.T) {
 	if err := f.close("2026-02-28"); !errors.Is(err, quipu.ErrPrecondition) {
 		t.Errorf("an earlier time: got %v, want ErrPrecondition", err)
 	}
-	f.expect("duplicate conflict closed closed accepted", billed, add("billed", "c", "2", last), add("late", "c", "2", last),
+	f.expect("duplicate conflict closed closed accepted",
+		billed, add("billed", "c", "2", last), add("late", "c", "2", last),
 		item("late", "s", "x", last), add("late", "c", "-1", first))
 	f.expectRows("name=c&step=month", "2026-02-01T00:00:00+05:30,1", "2026-03-01T00:00:00+05:30,-1")
 

@@ -43,7 +43,8 @@ func Cell(row *quipu.UsageRow, column string) string {
 	return row.Labels[strings.TrimPrefix(column, labelPrefix)]
 }
 
-// WriteCSV writes a report as CSV (RFC 4180, with Unix line endings). The columns are start, end, the Columns, and value.
+// WriteCSV writes a report as CSV (RFC 4180, with Unix line endings). The columns are start, end,
+// the Columns, and value.
 func WriteCSV(w io.Writer, report *quipu.Usage, by []string) error {
 	out, columns := csv.NewWriter(w), Columns(report, by)
 	record := slices.Concat([]string{"start", "end"}, columns, []string{"value"})

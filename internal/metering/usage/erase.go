@@ -29,9 +29,10 @@ import (
 //
 // The commits of steps 2 and 3 watch the tombstone, so a slow request cannot delete what was counted after step 3.
 //
-// A group of events must fail if step 1 overtakes it, but a watch per subject would be slow. So step 1 also adds a mark,
-// which is a short hash of the subject, to marksName. One operation then requires all marks of a group to be absent. A mark
-// never expires, and subjects can share it. If it is present, the request reads and watches the tombstone instead.
+// A group of events must fail if step 1 overtakes it, but a watch per subject would be slow. So
+// step 1 also adds a mark, which is a short hash of the subject, to marksName. One operation then
+// requires all marks of a group to be absent. A mark never expires, and subjects can share it. If
+// it is present, the request reads and watches the tombstone instead.
 const (
 	tombstonePrefix = naming.HiddenPrefix + "x/"
 	marksName       = tombstonePrefix + "marks"
@@ -76,7 +77,9 @@ func (e erasure) watch(tenant, subject string) store.Watch {
 }
 
 // readErasures returns an entry for each subject whose mark is present. The subjects may repeat or be empty.
-func readErasures(ctx context.Context, r store.Reader, c *metering.Calendar, subjects []string) (map[string]erasure, error) {
+func readErasures(
+	ctx context.Context, r store.Reader, c *metering.Calendar, subjects []string,
+) (map[string]erasure, error) {
 	erasures := make(map[string]erasure)
 	if !c.HasErasures {
 		return erasures, nil
@@ -109,8 +112,8 @@ func readErasures(ctx context.Context, r store.Reader, c *metering.Calendar, sub
 	return erasures, err
 }
 
-// Erase deletes the history of a subject, also in closed periods. The totals and the history of its series keep its share.
-// Erase fixes the time zone.
+// Erase deletes the history of a subject, also in closed periods. The totals and the history of its
+// series keep its share. Erase fixes the time zone.
 //
 // An error has the outcome "unknown" if the erasure has begun. The call must then be repeated until it succeeds.
 func Erase(ctx context.Context, b metering.Backend, cfg *metering.Config, tenant, subject string) error {
@@ -170,7 +173,9 @@ func (e *eraser) begin(ctx context.Context, cfg *metering.Config) error {
 func (e *eraser) run(ctx context.Context) error {
 	const namesPerListing = 100
 	progress := e.tombstone + progressSuffix
-	req := store.ListRequest{Target: store.ListHiddenNames, Tenant: e.tenant, Prefix: metering.SubjectRollupPrefix, Limit: namesPerListing}
+	req := store.ListRequest{
+		Target: store.ListHiddenNames, Tenant: e.tenant, Prefix: metering.SubjectRollupPrefix, Limit: namesPerListing,
+	}
 	e.position = req.Prefix
 	positions := store.ListRequest{Target: store.ListItems, Tenant: e.tenant, Name: progress}
 	err := metering.Scan(ctx, e.backend, positions, func(position *store.ListEntry) error {

@@ -27,18 +27,19 @@ func (f *fixture) mustErase(subject string) {
 // expectNoTrace checks that no hidden name or field of sums contains text, and that no erasure has left its progress.
 func (f *fixture) expectNoTrace(text string) {
 	f.t.Helper()
-	err := metering.Scan(f.t.Context(), f, store.ListRequest{Target: store.ListHiddenNames, Tenant: tenant}, func(e *store.ListEntry) error {
-		if strings.Contains(e.Name, text) || strings.HasSuffix(e.Name, progressSuffix) {
-			return fmt.Errorf("the name %q remains", e.Name)
-		}
-		fields := store.ListRequest{Target: store.ListItems, Type: store.TypeSums, Tenant: tenant, Name: e.Name}
-		return metering.Scan(f.t.Context(), f, fields, func(field *store.ListEntry) error {
-			if strings.Contains(field.Name, text) {
-				return fmt.Errorf("the field %q of %q remains", field.Name, e.Name)
+	err := metering.Scan(f.t.Context(), f, store.ListRequest{Target: store.ListHiddenNames, Tenant: tenant},
+		func(e *store.ListEntry) error {
+			if strings.Contains(e.Name, text) || strings.HasSuffix(e.Name, progressSuffix) {
+				return fmt.Errorf("the name %q remains", e.Name)
 			}
-			return nil
+			fields := store.ListRequest{Target: store.ListItems, Type: store.TypeSums, Tenant: tenant, Name: e.Name}
+			return metering.Scan(f.t.Context(), f, fields, func(field *store.ListEntry) error {
+				if strings.Contains(field.Name, text) {
+					return fmt.Errorf("the field %q of %q remains", field.Name, e.Name)
+				}
+				return nil
+			})
 		})
-	})
 	if err != nil {
 		f.t.Error(err)
 	}
@@ -186,7 +187,9 @@ func TestMarkCollision(t *testing.T) {
 
 // TestEraseBeforeCommitOfEvent erases a subject between the checks of its event and the commit.
 func TestEraseBeforeCommitOfEvent(t *testing.T) {
-	for name, earlier := range map[string]string{"first": "", "unmarked": "other", "returning": twin, "collision": otherTwin} {
+	for name, earlier := range map[string]string{
+		"first": "", "unmarked": "other", "returning": twin, "collision": otherTwin,
+	} {
 		for _, cached := range []bool{false, true} {
 			t.Run(fmt.Sprintf("%s,cached=%t", name, cached), func(t *testing.T) {
 				f := newFixture(t, "UTC", noon)
@@ -287,7 +290,8 @@ func TestEraseDuringReport(t *testing.T) {
 func TestEraseBeforeFirstEvent(t *testing.T) {
 	f := newFixture(t, "UTC", noon)
 	f.mustErase("gone")
-	f.expect("erased accepted", add("1", "c", "1", at("2026-02-20T00:00:00Z")).of("gone"), add("2", "c", "2", nil).of("ann"))
+	f.expect("erased accepted",
+		add("1", "c", "1", at("2026-02-20T00:00:00Z")).of("gone"), add("2", "c", "2", nil).of("ann"))
 	f.expectRows("name=c&subject=gone")
 }
 

@@ -2,9 +2,9 @@
 //
 // # Deduplication
 //
-// An accepted event leaves a record: a field of a hidden hash, which is named after the event's metric and ID, and holds a
-// checksum of its content. The record is created in the same atomic group as the updates of the total and the rollups, and
-// that group requires it to be absent. See ids.go.
+// An accepted event leaves a record: a field of a hidden hash, which is named after the event's
+// metric and ID, and holds a checksum of its content. The record is created in the same atomic group
+// as the updates of the total and the rollups, and that group requires it to be absent. See ids.go.
 //
 // Records expire, so an event must be rejected before its record can be gone. The age limit alone does not ensure
 // that, because it can be raised, and can differ between nodes. Therefore each metric has a deadline for each UTC day.

@@ -40,8 +40,8 @@ const (
 	typicalEvents = 1000
 )
 
-// guardOps is the length of the guard, which makes a group fail from a given log time on. It sets a counter that expires
-// at that time, and then requires the counter to exist.
+// guardOps is the length of the guard, which makes a group fail from a given log time on. It sets a
+// counter that expires at that time, and then requires the counter to exist.
 const guardOps = 2
 
 var ifFieldAbsent = &store.Options{If: store.Precondition{Kind: store.IfItemAbsent}}

@@ -11,12 +11,13 @@ import (
 	"github.com/quipudb/quipu/internal/store"
 )
 
-// The records of accepted events are the fields of a few numbered hashes. A hash expires as a whole, which costs much less
-// than an expiry for each record.
+// The records of accepted events are the fields of a few numbered hashes. A hash expires as a
+// whole, which costs much less than an expiry for each record.
 //
-// A group requires an event's record to be absent from every listed hash, adds it to the newest, and raises the expiry of
-// that hash. Rotation opens another hash, so that the previous one gets no more writes and can expire. The hash of a record
-// does not depend on the event's time, or else a retry with another time would count twice.
+// A group requires an event's record to be absent from every listed hash, adds it to the newest,
+// and raises the expiry of that hash. Rotation opens another hash, so that the previous one gets no
+// more writes and can expire. The hash of a record does not depend on the event's time, or else a
+// retry with another time would count twice.
 //
 // The list is stored in the calendar, so the calendar's watch stops a group that was built from an earlier list.
 const (
@@ -41,8 +42,8 @@ type idList struct {
 
 func idHashName(n int) string { return idHashPrefix + strconv.Itoa(n) }
 
-// idListReads returns the operations whose results parseIDList needs. They must be executed after the read of the calendar,
-// so that its watch covers them.
+// idListReads returns the operations whose results parseIDList needs. They must be executed after
+// the read of the calendar, so that its watch covers them.
 func idListReads(c *metering.Calendar) []store.Op {
 	return []store.Op{c.GetOp(listedField), c.GetOp(newestField), c.GetOp(openedField)}
 }

@@ -121,8 +121,9 @@ func TestIDHashesAreBounded(t *testing.T) {
 	}
 }
 
-// TestRetriesOverTime retries events for many rotations, on nodes with different age limits. Commits fail before and after
-// they are applied, or stall while other requests run. Each event has its own series, whose total shows how often it counted.
+// TestRetriesOverTime retries events for many rotations, on nodes with different age limits.
+// Commits fail before and after they are applied, or stall while other requests run. Each event has
+// its own series, whose total shows how often it counted.
 func TestRetriesOverTime(t *testing.T) {
 	for seed := range uint64(20) {
 		f, rng := newFixture(t, "UTC", noon), rand.New(rand.NewPCG(seed, 0))

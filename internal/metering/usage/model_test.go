@@ -119,13 +119,16 @@ func recordRandomEvents(f *fixture, rng *rand.Rand, randomTime func() time.Time)
 	var events []Event
 	for i := range 150 {
 		e := rawEvent{
-			time: randomTime().Add(pick(rng, 0, -time.Nanosecond)), subject: pick(rng, modelSubjects...), item: fmt.Sprint(rng.IntN(40)),
-			labels: map[string]string{"app": pick(rng, "", "web"), "plan": pick(rng, "", "free", "pro")}, value: rng.Int64N(1000) - 100,
+			time: randomTime().Add(pick(rng, 0, -time.Nanosecond)), subject: pick(rng, modelSubjects...),
+			item:   fmt.Sprint(rng.IntN(40)),
+			labels: map[string]string{"app": pick(rng, "", "web"), "plan": pick(rng, "", "free", "pro")},
+			value:  rng.Int64N(1000) - 100,
 		}
 		sum, _ := quipu.SeriesName("sum", e.labels)
 		set, _ := quipu.SeriesName("set", e.labels)
 		id := fmt.Sprint(i)
-		events = append(events, add(id, sum, fmt.Sprint(e.value), &e.time).of(e.subject), item(id, set, e.item, &e.time).of(e.subject))
+		events = append(events, add(id, sum, fmt.Sprint(e.value), &e.time).of(e.subject),
+			item(id, set, e.item, &e.time).of(e.subject))
 		raw = append(raw, e)
 	}
 	f.acceptAll(events...)
@@ -137,8 +140,10 @@ var nearestTimes = regexp.MustCompile(`^(from|to) .* the nearest valid times are
 func checkRandomReport(f *fixture, rng *rand.Rand, events []rawEvent, randomTime func() time.Time) {
 	q := rawQuery{
 		name: pick(rng, "sum", "sum", "set"), step: pick(rng, "day", "week", "month", "year", "total"),
-		subject: pick(rng, "", pick(rng, modelSubjects...)), plans: pick(rng, nil, nil, []string{"pro"}, []string{"", "free"}),
-		by: pick(rng, nil, []string{"plan"}, []string{"*"}, []string{"subject"}, []string{"subject", "app"}, []string{"subject", "*"}),
+		subject: pick(rng, "", pick(rng, modelSubjects...)),
+		plans:   pick(rng, nil, nil, []string{"pro"}, []string{"", "free"}),
+		by: pick(rng, nil, []string{"plan"}, []string{"*"}, []string{"subject"},
+			[]string{"subject", "app"}, []string{"subject", "*"}),
 	}
 	if q.name == "sum" && rng.IntN(5) == 0 {
 		q.step = "hour"
@@ -170,7 +175,8 @@ func checkReport(f *fixture, rng *rand.Rand, events []rawEvent, q rawQuery) {
 	for _, row := range report.Rows {
 		key := q.key(row.Start, row.Subject, row.Labels)
 		_, repeated := got[key]
-		if repeated || row.Start.Before(report.From) || row.End.After(report.To) || q.key(row.End.Add(-1), row.Subject, row.Labels) != key {
+		if repeated || row.Start.Before(report.From) || row.End.After(report.To) ||
+			q.key(row.End.Add(-1), row.Subject, row.Labels) != key {
 			f.t.Fatalf("%s: the row %+v is repeated, or has wrong bounds", q.encode(), row)
 		}
 		got[key] = row.Value.Floor()
@@ -186,6 +192,8 @@ func checkReport(f *fixture, rng *rand.Rand, events []rawEvent, q rawQuery) {
 	}
 	expectSame(fmt.Sprint("&limit=", 1+rng.IntN(1+len(report.Rows))), report.Rows)
 	top := 1 + rng.IntN(5)
-	slices.SortStableFunc(report.Rows, func(a, b quipu.UsageRow) int { return cmp.Compare(b.Value.Floor(), a.Value.Floor()) })
+	slices.SortStableFunc(report.Rows, func(a, b quipu.UsageRow) int {
+		return cmp.Compare(b.Value.Floor(), a.Value.Floor())
+	})
 	expectSame(fmt.Sprint("&top=", top), report.Rows[:min(top, len(report.Rows))])
 }

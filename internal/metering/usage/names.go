@@ -19,7 +19,9 @@ const afterAll = "~"
 
 // Names returns up to maxNames metrics that have history and start with prefix, in the order of their rollups. after is
 // empty for the first page. next is the value of after for the next page, or empty after the last page.
-func (r *Reporter) Names(ctx context.Context, prefix, after string, maxNames int) (names []Name, next string, err error) {
+func (r *Reporter) Names(
+	ctx context.Context, prefix, after string, maxNames int,
+) (names []Name, next string, err error) {
 	if strings.Contains(prefix, "{") {
 		return nil, "", nil
 	}
@@ -29,10 +31,13 @@ func (r *Reporter) Names(ctx context.Context, prefix, after string, maxNames int
 }
 
 // names reads a few rollups at a time, and skips the remaining rollups of each name that it finds.
-func (r *Reporter) names(ctx context.Context, prefix, after string, maxNames int) (names []Name, next string, err error) {
+func (r *Reporter) names(
+	ctx context.Context, prefix, after string, maxNames int,
+) (names []Name, next string, err error) {
 	const rollupsPerRead = 32
 	req := store.ListRequest{
-		Target: store.ListHiddenNames, Tenant: r.Tenant, Prefix: metering.RollupPrefix + prefix, After: after, Limit: rollupsPerRead,
+		Target: store.ListHiddenNames, Tenant: r.Tenant, Prefix: metering.RollupPrefix + prefix,
+		After: after, Limit: rollupsPerRead,
 	}
 	for {
 		page, err := r.Reader.List(ctx, req)

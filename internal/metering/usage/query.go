@@ -17,8 +17,8 @@ import (
 	"github.com/quipudb/quipu/internal/store"
 )
 
-// The entries of the parameter "by" that are not label names. In "by" and "label", labelPrefix may precede any label name,
-// and must precede the name "subject".
+// The entries of the parameter "by" that are not label names. In "by" and "label", labelPrefix may
+// precede any label name, and must precede the name "subject".
 const (
 	bySubject   = "subject"
 	byAllLabels = "*"
@@ -53,7 +53,8 @@ type Query struct {
 	hash       uint64 // the result of queryHash
 }
 
-// cursor identifies the first row of a page. It also holds the range, so that an omitted bound is the same for all pages.
+// cursor identifies the first row of a page. It also holds the range, so that an omitted bound is
+// the same for all pages.
 type cursor struct {
 	From, To, Start time.Time
 	Subject, Labels string
@@ -81,7 +82,8 @@ func ParseQuery(params url.Values) (q Query, err error) {
 		return q, err
 	}
 	if strings.Contains(q.metric, "{") {
-		return q, quipu.Invalid("name", `must not contain "{": omit the labels, and select them with the parameters "label" and "by"`)
+		return q, quipu.Invalid("name",
+			`must not contain "{": omit the labels, and select them with the parameters "label" and "by"`)
 	}
 	if params.Has("kind") {
 		kinds := map[string]store.NameType{"counter": store.TypeCounter, "set": store.TypeSet}
@@ -147,10 +149,12 @@ func (q *Query) parseFilters(params url.Values) error {
 	for _, filter := range params["label"] {
 		name, value, ok := strings.Cut(filter, "=")
 		if name == bySubject { // it would match no event
-			return quipu.Invalid("label", "cannot select a subject: use the parameter subject, or label:subject for an attribute of that name")
+			return quipu.Invalid("label",
+				"cannot select a subject: use the parameter subject, or label:subject for an attribute of that name")
 		}
 		if name = strings.TrimPrefix(name, labelPrefix); !ok || !quipu.IsLabelName(name) {
-			return quipu.Invalid("label", "must be a label name, an equals sign and a value, such as plan=pro, not %.64q", filter)
+			return quipu.Invalid("label", "must be a label name, an equals sign and a value, such as plan=pro, not %.64q",
+				filter)
 		}
 		q.filters[name] = append(q.filters[name], value)
 	}
@@ -185,7 +189,8 @@ func (q *Query) parsePage(params url.Values) error {
 }
 
 func (c *cursor) isValid() bool {
-	return isValidYear(c.From) && isValidYear(c.To) && isValidYear(c.Start) && (c.Subject == "" || ValidateSubject(c.Subject) == nil)
+	return isValidYear(c.From) && isValidYear(c.To) && isValidYear(c.Start) &&
+		(c.Subject == "" || ValidateSubject(c.Subject) == nil)
 }
 
 // parseCount returns 0 if the parameter is absent.
@@ -255,7 +260,9 @@ func (q *Query) rowLabels(seriesLabels string) (kept string, ok bool) {
 			return "", false
 		}
 	}
-	labels = slices.DeleteFunc(labels, func(l quipu.Label) bool { return !q.allLabels && !slices.Contains(q.labels, l.Name) })
+	labels = slices.DeleteFunc(labels, func(l quipu.Label) bool {
+		return !q.allLabels && !slices.Contains(q.labels, l.Name)
+	})
 	return string(quipu.AppendLabels(nil, labels)), true
 }
 

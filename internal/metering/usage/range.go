@@ -29,7 +29,8 @@ func parseBound(field, text string) (b bound, err error) {
 		b.time, err = ParseTime(text)
 	}
 	if err != nil || b.time.Year() < minYear || b.time.Year() > maxYear {
-		const format = "must be a date or an RFC 3339 time in the years %d to %d, such as 2026-03-01 or 2026-03-01T09:00:00Z, not %.64q"
+		const format = "must be a date or an RFC 3339 time in the years %d to %d, " +
+			"such as 2026-03-01 or 2026-03-01T09:00:00Z, not %.64q"
 		if strings.Contains(text, " ") {
 			return b, quipu.Invalid(field, format+`; write "+" as %%2B in a URL`, minYear, maxYear, text)
 		}
@@ -174,8 +175,8 @@ type span struct {
 	parent, start, end time.Time
 }
 
-// cover returns the fewest spans that cover the history in a range exactly, in order. steps lists the steps to use, from
-// shortest to longest. The range must consist of whole periods of the shortest.
+// cover returns the fewest spans that cover the history in a range exactly, in order. steps lists the
+// steps to use, from shortest to longest. The range must consist of whole periods of the shortest.
 func (h *history) cover(from, to time.Time, steps []metering.Step) (spans []span) {
 	for _, m := range h.months {
 		for t, end := later(from, m.Start), earlier(to, m.End); t.Before(end); {

@@ -59,7 +59,8 @@ type view struct {
 	hasMonths bool
 	deadlines map[metricDay]deadline
 	erasures  map[string]erasure // the result of readErasures; nil if the view is from the cache
-	// cachedUntil is 0 unless the view is from the cache. It is the log time, in Unix milliseconds, at which it is too old.
+	// cachedUntil is 0 unless the view is from the cache. It is the log time, in Unix milliseconds, at
+	// which it is too old.
 	cachedUntil int64
 }
 
@@ -347,7 +348,9 @@ func retryIfOutdated(attempt func() error) error {
 			return err
 		}
 	}
-	return &quipu.Error{Code: quipu.CodeBusy, Message: "other requests kept closing periods or erasing subjects; retry this one"}
+	return &quipu.Error{
+		Code: quipu.CodeBusy, Message: "other requests kept closing periods or erasing subjects; retry this one",
+	}
 }
 
 // commitEach decides events with one group each. It continues after an outdated group.

@@ -29,15 +29,18 @@ const (
 func TestDuplicatesAndConflicts(t *testing.T) {
 	f := newFixture(t, "UTC", noon)
 	timed, untimed := add("a", "c", "1.5", at(noon)), add("b", "c", "1", nil)
-	f.expect("accepted accepted duplicate conflict accepted", timed, untimed, timed, add("a", "c", "2", at(noon)), item("i", "s", "x", nil))
+	f.expect("accepted accepted duplicate conflict accepted",
+		timed, untimed, timed, add("a", "c", "2", at(noon)), item("i", "s", "x", nil))
 	f.advance(30 * time.Hour)
-	f.expect("duplicate accepted duplicate", add("a", "c", "1.50", at("2026-03-10T14:00:00+02:00")), add("new", "c", "-0.5", nil), untimed)
+	f.expect("duplicate accepted duplicate",
+		add("a", "c", "1.50", at("2026-03-10T14:00:00+02:00")), add("new", "c", "-0.5", nil), untimed)
 	f.expect(repeat(Conflict, 8),
 		add("a", "c", "1.5", at(noon)).of("ann"), add("a", `c{k="v"}`, "1.5", at(noon)), add("a", "c", "1.25", at(noon)),
 		add("a", "c", "1.5", nil), add("a", "c", "1.5", at("2026-03-10T12:00:00.000000001Z")), add("b", "c", "1", at(noon)),
 		item("i", "s", "y", nil), add("i", "s", "0", nil))
 	f.expectTotal("c", "2")
-	f.expect("accepted accepted duplicate", add("a", "d", "3", nil), add("a", "e", "4", nil), add("a", "d", "3", nil)) // other metrics
+	// The ID is free for other metrics.
+	f.expect("accepted accepted duplicate", add("a", "d", "3", nil), add("a", "e", "4", nil), add("a", "d", "3", nil))
 	f.expectTotal("d", "3")
 	f.expectRows("name=c", "2026-03-10T00:00:00Z,2.5", "2026-03-11T00:00:00Z,-0.5")
 
@@ -176,7 +179,8 @@ func failCommit(t *testing.T, events []Event, commit int, fault memstore.Fault) 
 	if err != nil || strings.Count(fmt.Sprint(statuses), "duplicate") != applied {
 		t.Errorf("retry: got %v, %v; want %d duplicates", statuses, err, applied)
 	}
-	f.expectRows("name=s", fmt.Sprint("2026-03-10T00:00:00Z,", len(events)-strings.Count(fmt.Sprint(statuses), "wrong-kind")))
+	f.expectRows("name=s",
+		fmt.Sprint("2026-03-10T00:00:00Z,", len(events)-strings.Count(fmt.Sprint(statuses), "wrong-kind")))
 	return true
 }
 
@@ -187,7 +191,8 @@ func TestCommitsAreBounded(t *testing.T) {
 	const n = 500
 	var fresh, wrong []Event
 	for i := range n {
-		fresh, wrong = append(fresh, add(fmt.Sprint(i), "c", "1", nil)), append(wrong, item(fmt.Sprint("w", i), "c", "x", nil))
+		fresh, wrong = append(fresh, add(fmt.Sprint(i), "c", "1", nil)),
+			append(wrong, item(fmt.Sprint("w", i), "c", "x", nil))
 	}
 	for _, tc := range []struct {
 		events  []Event
@@ -312,7 +317,8 @@ func TestRetriesMakeProgress(t *testing.T) {
 	}
 }
 
-// retryWhileCounting sends events to a slowBackend until that succeeds. Each failed attempt must increase the total "c".
+// retryWhileCounting sends events to a slowBackend until that succeeds. Each failed attempt must
+// increase the total "c".
 func retryWhileCounting(f *fixture, events []Event) (attempts int) {
 	counted := 0
 	for attempts = 1; ; attempts++ {
@@ -320,7 +326,8 @@ func retryWhileCounting(f *fixture, events []Event) (attempts int) {
 		statuses, err := NewRecorder(slowBackend{f}, &f.cfg).Record(ctx, tenant, events)
 		cancel()
 		if err == nil {
-			want := append(slices.Repeat([]Status{Duplicate}, counted), slices.Repeat([]Status{Accepted}, len(events)-counted)...)
+			want := append(slices.Repeat([]Status{Duplicate}, counted),
+				slices.Repeat([]Status{Accepted}, len(events)-counted)...)
 			if !slices.Equal(statuses, want) {
 				f.t.Errorf("got runs of %v, want %d duplicates and the rest accepted", slices.Compact(statuses), counted)
 			}
@@ -328,7 +335,8 @@ func retryWhileCounting(f *fixture, events []Event) (attempts int) {
 		}
 		total := int(f.apply(store.Op{Kind: store.OpStat, Tenant: tenant, Name: "c"}).Value.Floor())
 		if total <= counted || total > len(events) || !errors.Is(err, quipu.ErrUnknown) {
-			f.t.Fatalf("attempt %d: the total went from %d to %d, with %v; want progress and an unknown outcome", attempts, counted, total, err)
+			f.t.Fatalf("attempt %d: the total went from %d to %d, with %v; want progress and an unknown outcome",
+				attempts, counted, total, err)
 		}
 		counted = total
 	}
@@ -434,7 +442,8 @@ func TestAgainstModel(t *testing.T) {
 // TestHashIsStable checks the stored form of an event's content. A change would turn duplicates into conflicts.
 func TestHashIsStable(t *testing.T) {
 	timed, untimed := add("a", `c{k="v"}`, "1.5", at(noon)), item("a", "s", "x", nil)
-	if got, want := fmt.Sprint(timed.checksum(), untimed.checksum()), "-3392969418773490916 -2198673517144410546"; got != want {
+	got, want := fmt.Sprint(timed.checksum(), untimed.checksum()), "-3392969418773490916 -2198673517144410546"
+	if got != want {
 		t.Errorf("got %s, want %s", got, want)
 	}
 }

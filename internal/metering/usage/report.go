@@ -46,8 +46,9 @@ const listingsPerPage = 300
 // Report returns the rows that q selects, or one page of them. It includes every event that was acknowledged before the
 // call, but is not from a single point in time. Rows can share their map of labels.
 //
-// It fails with quipu.CodeInvalid if the stored periods cannot give an exact answer for the range, with quipu.CodeTooLarge
-// beyond one of the limits for usage, and with quipu.CodeOverflow if a sum overflows. It never returns a partial row.
+// It fails with quipu.CodeInvalid if the stored periods cannot give an exact answer for the range,
+// with quipu.CodeTooLarge beyond one of the limits for usage, and with quipu.CodeOverflow if a sum
+// overflows. It never returns a partial row.
 func (r *Reporter) Report(ctx context.Context, q Query) (*quipu.Usage, error) {
 	b := &builder{
 		Reporter: r, reader: countingReader{Reader: r.Reader}, query: &q,
@@ -246,8 +247,9 @@ func (b *builder) useForPeriod(bytes int) error {
 	return b.use(bytes)
 }
 
-// matchSeries caches Query.rowLabels. A series recurs in every period, and parsing its labels each time would take half
-// of a report's time. The series recur in the same order, so a full cache evicts nothing: it would then never have a hit.
+// matchSeries caches Query.rowLabels. A series recurs in every period, and parsing its labels each
+// time would take half of a report's time. The series recur in the same order, so a full cache
+// evicts nothing: it would then never have a hit.
 func (b *builder) matchSeries(labels string) (match, error) {
 	if b.query.ignoresLabels() {
 		return match{ok: true}, nil
@@ -290,7 +292,8 @@ func (b *builder) startPeriod(ctx context.Context, period row) error {
 // endPage makes the row of the current period with the given labels the first of the next page.
 func (b *builder) endPage(labels string) error {
 	next := cursor{
-		From: b.from.UTC(), To: b.to.UTC(), Start: b.period.start.UTC(), Subject: b.period.subject, Labels: labels, Query: b.query.hash,
+		From: b.from.UTC(), To: b.to.UTC(), Start: b.period.start.UTC(), Subject: b.period.subject,
+		Labels: labels, Query: b.query.hash,
 	}
 	b.next = next.String()
 	return errEndOfPage
@@ -324,7 +327,8 @@ func (b *builder) endPeriod(ctx context.Context) (err error) {
 
 func (b *builder) appendRow(r *row) error {
 	if len(b.rows) == limit.UsageRows {
-		return tooLarge("the report has more than %d rows; set limit to get it in pages, or use quipu usage report", limit.UsageRows)
+		return tooLarge("the report has more than %d rows; set limit to get it in pages, or use quipu usage report",
+			limit.UsageRows)
 	}
 	if b.lowestTop != nil && r.value.Cmp(*b.lowestTop) <= 0 {
 		return nil
@@ -419,7 +423,8 @@ func (b *builder) report() (*quipu.Usage, error) {
 		}
 	}
 	if len(names) > limit.UsageLabels {
-		return nil, tooLarge("the report has more than %d label names; list the labels that you need in by", limit.UsageLabels)
+		return nil, tooLarge("the report has more than %d label names; list the labels that you need in by",
+			limit.UsageLabels)
 	}
 	return report, nil
 }

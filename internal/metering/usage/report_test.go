@@ -75,9 +75,12 @@ func TestBillingCycle(t *testing.T) {
 	// Two invoices that meet within a day bill each event once.
 	f.expectRows("name=c&step=total&from=2026-02-28&to=2026-03-01T11:00:00Z", feb28+"3")
 	f.expectRows("name=c&step=total&from=2026-03-01T11:00:00Z&to=2026-03-02", "2026-03-01T11:00:00Z,4")
-	f.expectError("name=c&to=2026-03-01T10:30:00Z", "nearest valid times are 2026-03-01T10:00:00Z and 2026-03-01T11:00:00Z")
-	f.expectError("name=c&from=2026-03-01T10:00:00.001Z", "nearest valid times are 2026-03-01T10:00:00Z and 2026-03-01T11:00:00Z")
-	f.expectError("name=s&from=2026-03-01T10:00:00Z", "nearest valid times are 2026-03-01T00:00:00Z and 2026-03-02T00:00:00Z")
+	f.expectError("name=c&to=2026-03-01T10:30:00Z",
+		"nearest valid times are 2026-03-01T10:00:00Z and 2026-03-01T11:00:00Z")
+	f.expectError("name=c&from=2026-03-01T10:00:00.001Z",
+		"nearest valid times are 2026-03-01T10:00:00Z and 2026-03-01T11:00:00Z")
+	f.expectError("name=s&from=2026-03-01T10:00:00Z",
+		"nearest valid times are 2026-03-01T00:00:00Z and 2026-03-02T00:00:00Z")
 }
 
 func TestDistinctItems(t *testing.T) {
@@ -114,9 +117,11 @@ func TestRetention(t *testing.T) {
 	f.advance(at("2026-04-01T00:00:00Z").Add(limit.HourlyRetention - time.Second).Sub(f.now()))
 	f.expectRows("name=c&step=hour"+march, noon+",1", "2026-03-20T12:00:00Z,2")
 	f.advance(time.Second)
-	f.expectError("name=c&step=hour"+march, "hours that have expired: the nearest valid bound is from=2026-04-01T00:00:00Z")
+	f.expectError("name=c&step=hour"+march,
+		"hours that have expired: the nearest valid bound is from=2026-04-01T00:00:00Z")
 	f.expectError("name=c&step=hour&to=2026-04-01", "hours that have expired")
-	f.expectError("name=c&from=2026-03-10T12:00:00Z", "nearest valid times are 2026-03-10T00:00:00Z and 2026-03-11T00:00:00Z")
+	f.expectError("name=c&from=2026-03-10T12:00:00Z",
+		"nearest valid times are 2026-03-10T00:00:00Z and 2026-03-11T00:00:00Z")
 	f.expectRows("name=c&step=hour", april)
 	f.expectRows("name=c&step=total&to=2026-04-09T13:00:00Z", "2026-03-01T00:00:00Z,7")
 
@@ -158,7 +163,9 @@ func TestCostOfSubjects(t *testing.T) {
 			events = append(events, add(fmt.Sprint(i), "c", "1", &when).of(fmt.Sprint(7+i%subjects)))
 		}
 		f.acceptAll(events...)
-		for _, query := range []string{"subject=7", "subject=7&step=hour", "subject=7&step=total&from=2026-02-15T03:00:00Z", "step=month"} {
+		for _, query := range []string{
+			"subject=7", "subject=7&step=hour", "subject=7&step=total&from=2026-02-15T03:00:00Z", "step=month",
+		} {
 			f.listings.Store(0)
 			f.listed.Store(0)
 			if r, err := f.report("name=c&kind=counter&" + query); err != nil || len(r.Rows) == 0 {
@@ -180,7 +187,8 @@ func TestPagesEndEarly(t *testing.T) {
 	var want []string
 	for i := range listingsPerPage {
 		subject := fmt.Sprintf("%03d", i)
-		events = append(events, item(subject+"a", "s", "x", nil).of(subject), item(subject+"b", "s", "y", new(f.now().Add(-day))).of(subject))
+		events = append(events, item(subject+"a", "s", "x", nil).of(subject),
+			item(subject+"b", "s", "y", new(f.now().Add(-day))).of(subject))
 		want = append(want, "2026-03-02T00:00:00Z,"+subject+",2")
 	}
 	f.acceptAll(events...)
@@ -196,14 +204,19 @@ func TestReportErrors(t *testing.T) {
 	f.acceptAll(add("1", `big{k="1"}`, largest, nil), add("2", `big{k="2"}`, "1", nil), item("3", "s", "x", nil),
 		add("4", `both{k="1"}`, "5", nil), item("5", `both{k="2"}`, "x", nil))
 	for query, want := range map[string]string{
-		"": "name is empty", "name=a{": "name must not", "name=s&step=hour": "step must be day or longer", "name=both": "kind is required",
+		"": "name is empty", "name=a{": "name must not", "name=s&step=hour": "step must be day or longer",
+		"name=both":          "kind is required",
 		"name=c&step=second": "step must be", "name=c&step=": "step must be", "name=c&kind=gauge": "kind must be",
-		"name=c&by=a,": "by must be", "name=c&by=label:*": "by must be", "name=c&by=a" + strings.Repeat(",a", 64): "by has 65",
-		"name=c&from=2026-02-30": "from must be", "name=c&to=0001-01-01": "to must be", "name=c&to=2026-03-01T00:00:00+01:00": "%2B",
+		"name=c&by=a,": "by must be", "name=c&by=label:*": "by must be",
+		"name=c&by=a" + strings.Repeat(",a", 64): "by has 65",
+		"name=c&from=2026-02-30":                 "from must be", "name=c&to=0001-01-01": "to must be",
+		"name=c&to=2026-03-01T00:00:00+01:00":  "%2B",
 		"name=c&from=2026-03-01&to=2026-03-01": "to must be after", "name=big": "overflows",
-		"name=c&subject=": "subject must be", "name=c&label=k": "label must be", "name=c&top=0": "top must be", "name=c&limit=x": "limit must be",
-		"name=c&top=1&limit=1": "limit cannot", "name=c&cursor=e30": "cursor requires", "name=c&limit=1&cursor=e30": "cursor is not",
-		"name=c&label=subject=ann": "use the parameter subject",
+		"name=c&subject=": "subject must be", "name=c&label=k": "label must be",
+		"name=c&top=0": "top must be", "name=c&limit=x": "limit must be",
+		"name=c&top=1&limit=1": "limit cannot", "name=c&cursor=e30": "cursor requires",
+		"name=c&limit=1&cursor=e30": "cursor is not",
+		"name=c&label=subject=ann":  "use the parameter subject",
 	} {
 		f.expectError(query, want)
 	}
@@ -218,7 +231,8 @@ func TestReportErrors(t *testing.T) {
 	}
 }
 
-// endlessHistory is a reader whose listings of rollups are made up. The model store would be too slow for that many entries.
+// endlessHistory is a reader whose listings of rollups are made up. The model store would be too
+// slow for that many entries.
 type endlessHistory struct {
 	store.Reader
 	label  string // the format of a rollup's label, for its index
@@ -251,7 +265,9 @@ func TestReportLimits(t *testing.T) {
 		{Query{kind: store.TypeCounter, filters: map[string][]string{"k": {"000007"}}}, `{k="%06d"}`, ""},
 	} {
 		r := f.reporter()
-		r.Reader = &endlessHistory{Reader: f, label: tc.label, rollup: store.ListEntry{Type: tc.query.kind, Value: quipu.Int(20)}}
+		r.Reader = &endlessHistory{
+			Reader: f, label: tc.label, rollup: store.ListEntry{Type: tc.query.kind, Value: quipu.Int(20)},
+		}
 		tc.query.metric, tc.query.step = "m", metering.Day
 		report, err := r.Report(t.Context(), tc.query)
 		if tc.want == "" && (err != nil || len(report.Rows) != 1 || report.Rows[0].Value != quipu.Int(20)) {
@@ -267,13 +283,18 @@ func TestMoreSeriesThanCached(t *testing.T) {
 	f := newFixture(t, "UTC", noon)
 	f.acceptAll(add("1", "c", "1", nil))
 	r, reserved := f.reporter(), 0
-	r.Reader = &endlessHistory{Reader: f, label: `{k="%06d"}`, rollup: store.ListEntry{Type: store.TypeCounter, Value: quipu.Int(20)}}
+	r.Reader = &endlessHistory{
+		Reader: f, label: `{k="%06d"}`, rollup: store.ListEntry{Type: store.TypeCounter, Value: quipu.Int(20)},
+	}
 	r.Reserve = func(bytes int) error {
 		reserved += bytes
 		return nil
 	}
-	query := Query{metric: "m", kind: store.TypeCounter, step: metering.Day, filters: map[string][]string{"k": {"000007", "049999"}}}
-	if report, err := r.Report(t.Context(), query); err != nil || len(report.Rows) != 1 || report.Rows[0].Value != quipu.Int(40) {
+	query := Query{
+		metric: "m", kind: store.TypeCounter, step: metering.Day, filters: map[string][]string{"k": {"000007", "049999"}},
+	}
+	report, err := r.Report(t.Context(), query)
+	if err != nil || len(report.Rows) != 1 || report.Rows[0].Value != quipu.Int(40) {
 		t.Errorf("got %+v, %v; want 40", report, err)
 	}
 	if got := reserved - pageBytes; got < maxMatchBytes*9/10 || got > maxMatchBytes*11/10 {
@@ -283,7 +304,9 @@ func TestMoreSeriesThanCached(t *testing.T) {
 
 func TestNames(t *testing.T) {
 	f := newFixture(t, "UTC", noon)
-	events := []Event{item("1", `a{k="v"}`, "x", nil), add("2", "a_b", "1", nil), add("3", "é", "1", nil), item("4", "b", "x", nil)}
+	events := []Event{
+		item("1", `a{k="v"}`, "x", nil), add("2", "a_b", "1", nil), add("3", "é", "1", nil), item("4", "b", "x", nil),
+	}
 	for i := range 100 { // more rollups than one read returns
 		events = append(events, add(fmt.Sprint("a", i), "a", "1", new(f.now().Add(-time.Duration(i)*time.Hour))))
 	}
@@ -313,7 +336,9 @@ func TestCursorOfAnotherReport(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, query := range []string{"name=d&by=subject", "name=c", "name=c&by=subject&step=month", "name=c&by=subject&label=a=b"} {
+	for _, query := range []string{
+		"name=d&by=subject", "name=c", "name=c&by=subject&step=month", "name=c&by=subject&label=a=b",
+	} {
 		f.expectError(query+"&limit=1&cursor="+first.Cursor, "cursor belongs to another report")
 	}
 	f.expectError("name=c&by=subject&limit=1&cursor="+first.Cursor+"%0D", "cursor is not the cursor of a report")
@@ -324,14 +349,16 @@ func TestCursorOfAnotherReport(t *testing.T) {
 
 func TestCSV(t *testing.T) {
 	for value, want := range map[string]string{
-		"=1+1": "'=1+1", "+1": "'+1", "-1+1": "'-1+1", "@a": "'@a", " =a": "' =a", "＝a": "'＝a", "'a": "''a", "\n=a": "\"'\n=a\"",
+		"=1+1": "'=1+1", "+1": "'+1", "-1+1": "'-1+1", "@a": "'@a", " =a": "' =a", "＝a": "'＝a",
+		"'a": "''a", "\n=a": "\"'\n=a\"",
 		"-1\n=a": "\"'-1\n=a\"", "-5": "-5", "-0.25": "-0.25", "a=b": "a=b", `a,"b"`: `"a,""b"""`,
 	} {
 		labels := map[string]string{"value": value, "subject": "label"}
 		row := quipu.UsageRow{Start: *at(noon), End: *at(noon), Subject: value, Labels: labels, Value: quipu.Int(-3)}
 		var got strings.Builder
 		err := WriteCSV(&got, &quipu.Usage{Rows: []quipu.UsageRow{row}}, []string{"subject", "*", "label:subject"})
-		want = "start,end,subject,label:subject,label:value,value\n" + strings.Join([]string{noon, noon, want, "label", want, "-3\n"}, ",")
+		want = "start,end,subject,label:subject,label:value,value\n" +
+			strings.Join([]string{noon, noon, want, "label", want, "-3\n"}, ",")
 		if err != nil || got.String() != want {
 			t.Errorf("got %q, %v; want %q", got.String(), err, want)
 		}

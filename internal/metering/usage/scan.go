@@ -26,8 +26,8 @@ type iterator interface {
 	addSubject(ctx context.Context, b *builder, subject string) (following string, err error)
 }
 
-// scan adds the history of b.spans to the rows, in order of subject and then of time. A report of all subjects merges the
-// spans, and starts at the cursor's subject.
+// scan adds the history of b.spans to the rows, in order of subject and then of time. A report of
+// all subjects merges the spans, and starts at the cursor's subject.
 func (b *builder) scan(ctx context.Context) error {
 	iterators, err := b.newIterators(ctx)
 	if err != nil {
@@ -134,7 +134,9 @@ func (it *rollupIterator) load(ctx context.Context) (bool, error) {
 	if e := &it.entries[0]; e.Name != it.current.name {
 		rollup, ok := metering.ParseRollup(e.Name)
 		if !ok || e.Type != rollup.Kind {
-			return false, &quipu.Error{Code: quipu.CodeWrongKind, Message: fmt.Sprintf("the hidden name %q is not a valid rollup", e.Name)}
+			return false, &quipu.Error{
+				Code: quipu.CodeWrongKind, Message: fmt.Sprintf("the hidden name %q is not a valid rollup", e.Name),
+			}
 		}
 		it.current = storedRollup{rollup, e.Name, e.Value}
 	}

@@ -137,7 +137,9 @@ func TestInvalidSums(t *testing.T) {
 	f := newFixture(t, "UTC", noon)
 	f.acceptAll(add("1", "c", "1", nil).of("ann"))
 	valid := string(store.AppendCell(nil, store.Cell{Value: quipu.Int(1)}))
-	for _, field := range []store.ListEntry{{Name: "ann "}, {Name: "ann ", Cells: valid + "\x01"}, {Name: "ann", Cells: valid}} {
+	for _, field := range []store.ListEntry{
+		{Name: "ann "}, {Name: "ann ", Cells: valid + "\x01"}, {Name: "ann", Cells: valid},
+	} {
 		r := f.reporter()
 		r.Reader = fakeFields{f, []store.ListEntry{field}}
 		_, err := r.Report(t.Context(), Query{metric: "c", bySubject: true, step: metering.Day})
@@ -145,7 +147,9 @@ func TestInvalidSums(t *testing.T) {
 			t.Errorf("%+v: got %v, want ErrWrongKind", field, err)
 		}
 	}
-	f.apply(store.Op{Kind: store.OpAdd, Tenant: tenant, Name: metering.SumsName("d", metering.Day, *at("2026-03-01T00:00:00Z"))})
+	f.apply(store.Op{
+		Kind: store.OpAdd, Tenant: tenant, Name: metering.SumsName("d", metering.Day, *at("2026-03-01T00:00:00Z")),
+	})
 	f.expectError("name=d&subject=ann", "does not hold valid sums")
 }
 

@@ -47,7 +47,8 @@ func newFixture(t *testing.T, zone, now string) *fixture {
 	f.nowMs.Store(at(now).UnixMilli())
 	var err error
 	f.Pool, err = pool.New(pool.Config{
-		Store: memstore.New(memstore.Config{Now: f.now}), Limits: &f.limits, EntryBytes: limit.ShardBatchBytes, Deadline: time.Hour,
+		Store: memstore.New(memstore.Config{Now: f.now}), Limits: &f.limits,
+		EntryBytes: limit.ShardBatchBytes, Deadline: time.Hour,
 	})
 	if err != nil {
 		t.Fatal(err)
@@ -87,7 +88,9 @@ func (f *fixture) Do(ctx context.Context, ops []store.Op, groups []store.Group, 
 	if fault != memstore.FailBefore {
 		f.Pool.Do(ctx, ops, groups, results)
 	}
-	codes := map[memstore.Fault]quipu.Code{memstore.FailBefore: quipu.CodeNoMajority, memstore.LoseResult: quipu.CodeUnknown}
+	codes := map[memstore.Fault]quipu.Code{
+		memstore.FailBefore: quipu.CodeNoMajority, memstore.LoseResult: quipu.CodeUnknown,
+	}
 	if code, ok := codes[fault]; ok {
 		for i := range results {
 			results[i] = store.Result{Code: code}

@@ -98,7 +98,8 @@ func TestReload(t *testing.T) {
 		cert, key := oldCA.Issue(t)
 		paths := writeFiles(t, oldCA.PEM, cert, key)
 		cert, key = newCA.Issue(t)
-		testReload(t, configFromFiles(t, paths), configWithCert(t, oldCA), configWithCert(t, newCA), paths, newCA.PEM, cert, key)
+		testReload(t, configFromFiles(t, paths), configWithCert(t, oldCA), configWithCert(t, newCA),
+			paths, newCA.PEM, cert, key)
 	})
 	t.Run("secret", func(t *testing.T) {
 		paths := writeFiles(t, []byte(testSecretText+"\n"))
@@ -106,7 +107,8 @@ func TestReload(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		testReload(t, Config{Credentials: c}, configWithSecret(), Config{Credentials: otherTestSecret()}, paths, []byte(testSecretText+"!"))
+		testReload(t, Config{Credentials: c}, configWithSecret(), Config{Credentials: otherTestSecret()},
+			paths, []byte(testSecretText+"!"))
 	})
 }
 

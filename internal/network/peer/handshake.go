@@ -25,7 +25,8 @@ func (m mismatchError) Error() string        { return string(m) }
 func (m mismatchError) Is(target error) bool { return target == ErrMismatch }
 
 const (
-	errNotQuipu      = mismatchError("remote address does not speak the Quipu peer protocol: check that it is a peer address")
+	errNotQuipu = mismatchError(
+		"remote address does not speak the Quipu peer protocol: check that it is a peer address")
 	errOtherProtocol = mismatchError("remote address uses TLS, but not " + protocolName +
 		": check that it is the peer address of a compatible release")
 	errSecret = mismatchError("peer secret mismatch: all nodes need the same secret")
@@ -82,7 +83,9 @@ func (id *identity) listenerHandshake(conn net.Conn) (*session, error) {
 	return id.handshake(conn, tls.Server, id.config)
 }
 
-func (id *identity) handshake(conn net.Conn, side func(net.Conn, *tls.Config) *tls.Conn, config *tls.Config) (*session, error) {
+func (id *identity) handshake(
+	conn net.Conn, side func(net.Conn, *tls.Config) *tls.Conn, config *tls.Config,
+) (*session, error) {
 	buffer := &tlsBuffer{Conn: conn}
 	stream := side(buffer, config)
 	if err := stream.Handshake(); err != nil {
@@ -143,7 +146,8 @@ func (id *identity) explain(err error, stream *tls.Conn) error {
 
 // explainRejection returns the reason why this node rejected a peer's certificate.
 func (id *identity) explainRejection(err *tls.CertificateVerificationError) error {
-	local, remote := describeCredentials(id.derivedCA), describeCredentials(err.UnverifiedCertificates[0].Issuer.CommonName)
+	local := describeCredentials(id.derivedCA)
+	remote := describeCredentials(err.UnverifiedCertificates[0].Issuer.CommonName)
 	invalid, _ := errors.AsType[x509.CertificateInvalidError](err)
 	switch {
 	case local != remote:

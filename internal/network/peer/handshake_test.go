@@ -41,18 +41,39 @@ func TestAuthenticationFailures(t *testing.T) {
 		transient        bool   // a retry may succeed, so the error is not ErrMismatch
 	}{
 		{"wrong secret", otherSecret, secret, "peer secret mismatch", false},
-		{"dialer has no secret", Config{}, secret, "the peer uses a peer secret, but this node uses no peer credentials", false},
-		{"listener has no secret", secret, Config{}, "the peer uses no peer credentials, but this node uses a peer secret", false},
-		{"dialer has the wrong secret and skips verification", skipVerification(otherSecret), secret, "peer secret mismatch", false},
+		{
+			"dialer has no secret", Config{}, secret,
+			"the peer uses a peer secret, but this node uses no peer credentials", false,
+		},
+		{
+			"listener has no secret", secret, Config{},
+			"the peer uses no peer credentials, but this node uses a peer secret", false,
+		},
+		{
+			"dialer has the wrong secret and skips verification", skipVerification(otherSecret),
+			secret, "peer secret mismatch", false,
+		},
 		{"dialer has no secret and skips verification", skipVerification(Config{}), secret, "peer secret mismatch", false},
 		{"dialer certificate untrusted", untrusted, good, "rejected this node's certificate", false},
-		{"dialer certificate for servers only", configWithCert(t, ca, serverOnly), good, "rejected this node's certificate", false},
-		{"dialer certificate not yet valid", configWithCert(t, ca, notYetValid), good, "this node's certificate is not valid", true},
+		{
+			"dialer certificate for servers only", configWithCert(t, ca, serverOnly), good,
+			"rejected this node's certificate", false,
+		},
+		{
+			"dialer certificate not yet valid", configWithCert(t, ca, notYetValid), good,
+			"this node's certificate is not valid", true,
+		},
 		{"listener certificate untrusted", good, other, "unknown authority", false},
 		{"listener certificate for wrong address", good, configWithCert(t, ca, wrongAddress), "127.0.0.2", false},
 		{"listener certificate not yet valid", good, configWithCert(t, ca, notYetValid), "not valid yet", true},
-		{"only dialer uses certificates", good, secret, "the peer uses a peer secret, but this node uses peer certificates", false},
-		{"only listener uses certificates", secret, good, "the peer uses peer certificates, but this node uses a peer secret", false},
+		{
+			"only dialer uses certificates", good, secret,
+			"the peer uses a peer secret, but this node uses peer certificates", false,
+		},
+		{
+			"only listener uses certificates", secret, good,
+			"the peer uses peer certificates, but this node uses a peer secret", false,
+		},
 	}
 	for _, c := range cases {
 		t.Run(c.name, func(t *testing.T) {
@@ -66,7 +87,8 @@ func TestAuthenticationFailures(t *testing.T) {
 			}
 			poll.Until(t, "a warning", func() bool { return strings.Contains(log.String(), "inbound peer connection failed") })
 			_, err := a.Call(context.Background(), b.Addr(), nil)
-			if !errors.Is(err, ErrNotSent) || !strings.Contains(err.Error(), c.want) || errors.Is(err, ErrMismatch) == c.transient {
+			if !errors.Is(err, ErrNotSent) || !strings.Contains(err.Error(), c.want) ||
+				errors.Is(err, ErrMismatch) == c.transient {
 				t.Errorf("Call: got %v, want ErrNotSent with %q (ErrMismatch: %v)", err, c.want, !c.transient)
 			}
 		})
@@ -154,7 +176,9 @@ func TestListenerUsesOtherProtocol(t *testing.T) {
 	serveTLS := func(config *tls.Config) func(net.Conn) {
 		return func(conn net.Conn) { tls.Server(conn, config).Handshake() }
 	}
-	webServer := &tls.Config{Certificates: configWithCert(t, testcert.NewAuthority(t)).Credentials.identity().config.Certificates}
+	webServer := &tls.Config{
+		Certificates: configWithCert(t, testcert.NewAuthority(t)).Credentials.identity().config.Certificates,
+	}
 	tls12 := withProtocols(protocolName)
 	tls12.MinVersion, tls12.MaxVersion = tls.VersionTLS12, tls.VersionTLS12
 	for _, c := range []struct {
@@ -272,7 +296,8 @@ func TestGarbage(t *testing.T) {
 			connectAll(t, a, b)
 			start := time.Now()
 			for _, text := range []string{
-				"GET / HTTP/1.1\r\nHost: quipu\r\n\r\n", "*1\r\n$4\r\nPING\r\n", strings.Repeat("\x00", 1000), strings.Repeat("\xff", 100_000),
+				"GET / HTTP/1.1\r\nHost: quipu\r\n\r\n", "*1\r\n$4\r\nPING\r\n",
+				strings.Repeat("\x00", 1000), strings.Repeat("\xff", 100_000),
 				"\x16\x03\x01\x02\x00\x01",
 			} {
 				conn := dial(t, b)
@@ -295,7 +320,8 @@ func TestGarbage(t *testing.T) {
 			if msg := await(t, "a message", b.inbox); msg.kind != 7 {
 				t.Errorf("got %+v, want kind 7", msg)
 			}
-			if n := strings.Count(log.String(), "inbound peer connection failed"); n < 1 || n > 1+int(time.Since(start)/warningInterval) {
+			n := strings.Count(log.String(), "inbound peer connection failed")
+			if n < 1 || n > 1+int(time.Since(start)/warningInterval) {
 				t.Errorf("got %d warnings, want one per interval:\n%s", n, log.String())
 			}
 		})

@@ -208,8 +208,9 @@ func (r rejectionError) Error() string { return "hello rejected: " + string(r) }
 
 // connect dials the peer's address. If that fails, it tries the IP address from which the peer has connected.
 //
-// A pod that restarts gets a new IP address, but DNS caches keep the old one for up to 30 seconds. The second attempt is
-// only a guess, because of NAT. Its errors are dropped, so that a rejection by an unrelated node has no effect.
+// A pod that restarts gets a new IP address, but DNS caches keep the old one for up to 30 seconds.
+// The second attempt is only a guess, because of NAT. Its errors are dropped, so that a rejection
+// by an unrelated node has no effect.
 func (l *link) connect() (*frameWriter, error) {
 	w, err := l.connectVia(l.addr)
 	if err == nil {

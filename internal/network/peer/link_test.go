@@ -93,8 +93,8 @@ func TestFullQueue(t *testing.T) {
 	}
 }
 
-// TestOutdatedHostName checks that a node reaches a peer whose name does not resolve, once that peer has connected to it.
-// A rejection at the guessed address must not reach the handler.
+// TestOutdatedHostName checks that a node reaches a peer whose name does not resolve, once that
+// peer has connected to it. A rejection at the guessed address must not reach the handler.
 func TestOutdatedHostName(t *testing.T) {
 	a, b := listen(t, 1, configWithSecret()).serve(), listen(t, 2, configWithSecret())
 	hellos := make(chan struct{}, 1)

@@ -52,7 +52,9 @@ type testConfig struct {
 func newMeter(t *testing.T, totalRequests func() uint64, sources ...Source) *Meter {
 	runner := background.Goroutines()
 	t.Cleanup(runner.Close)
-	return New(Config{Node: "n1", Sources: sources, TotalRequests: totalRequests, Background: runner, Logger: slog.New(slog.DiscardHandler)})
+	return New(Config{
+		Node: "n1", Sources: sources, TotalRequests: totalRequests, Background: runner, Logger: slog.New(slog.DiscardHandler),
+	})
 }
 
 func startNodeWithConfig(t *testing.T, s store.Store, cfg testConfig) *testNode {
@@ -227,7 +229,9 @@ func TestRequestsCountedOnce(t *testing.T) {
 		s.healthy.Store(true)
 		time.Sleep(time.Minute) // let the batches in flight complete
 		n.stop()
-		checkCounters(t, s, map[string]int64{Starts: 1, Requests: numClients * requestsPerClient, Operations: operations.Load()})
+		checkCounters(t, s, map[string]int64{
+			Starts: 1, Requests: numClients * requestsPerClient, Operations: operations.Load(),
+		})
 	})
 }
 

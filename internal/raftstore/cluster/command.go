@@ -19,10 +19,11 @@ type Command struct {
 	Member uint64 `json:"member,omitempty"` // its raft ID, for ActionRepair
 
 	// These fields describe a joining node.
-	JoinKey datadir.ID    `json:"key"`               // identifies retries of the same join
-	Peer    string        `json:"peer,omitempty"`    // its peer address
-	Version uint64        `json:"version,omitempty"` // newest ledger version that it supports
-	Waited  time.Duration `json:"waited,omitempty"`  // time spent trying to join; admin.join uses it to detect name conflicts
+	JoinKey datadir.ID `json:"key"`               // identifies retries of the same join
+	Peer    string     `json:"peer,omitempty"`    // its peer address
+	Version uint64     `json:"version,omitempty"` // newest ledger version that it supports
+	// Time spent trying to join; admin.join uses it to detect name conflicts.
+	Waited time.Duration `json:"waited,omitempty"`
 
 	Forwarded bool `json:"passed,omitempty"` // prevents forwarding a second time
 }

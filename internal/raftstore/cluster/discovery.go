@@ -38,7 +38,8 @@ func (d *Discovery) step() time.Duration {
 		ctx, cancel := context.WithTimeout(context.Background(), CommandTimeout)
 		r, err := SendCommand(ctx, d.Config.Transport, addr, Command{Action: ActionIdentify})
 		cancel()
-		if err != nil || r.Cluster != d.replica.Node().Cluster || r.ID == 0 || r.ID == d.ID || d.peers.SeenWithin(r.ID, AliveTimeout) {
+		if err != nil || r.Cluster != d.replica.Node().Cluster || r.ID == 0 || r.ID == d.ID ||
+			d.peers.SeenWithin(r.ID, AliveTimeout) {
 			continue
 		}
 		moved = d.membership.announce(r.ID, addr, "") || moved

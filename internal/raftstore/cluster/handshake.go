@@ -128,7 +128,8 @@ func (hs *Handshake) Validate(data []byte) (from uint64, err error) {
 		return 0, fmt.Errorf("%s: member %d (node %q) no longer belongs to the cluster", reason, h.ID, h.Name)
 	}
 	if version := ref.Ledger.Version(); h.Version < version {
-		return 0, fmt.Errorf("%s: the cluster uses ledger version %d, but node %q supports at most %d; upgrade it to a newer release",
+		return 0, fmt.Errorf(
+			"%s: the cluster uses ledger version %d, but node %q supports at most %d; upgrade it to a newer release",
 			rejectOldVersion, version, h.Name, h.Version)
 	}
 	ledgerAddr := ""
@@ -141,7 +142,8 @@ func (hs *Handshake) Validate(data []byte) (from uint64, err error) {
 		case m.Name != h.Name:
 			return 0, fmt.Errorf("%s: member %d is node %q, not %q", rejectWrongName, h.ID, m.Name, h.Name)
 		case !knowsLatest && h.ConfirmedAt < m.IncarnationIndex:
-			return 0, fmt.Errorf("%s: the data directory of node %q predates the node's last start; it is a copy or was rolled back",
+			return 0, fmt.Errorf(
+				"%s: the data directory of node %q predates the node's last start; it is a copy or was rolled back",
 				rejectStaleDataDir, h.Name)
 		case !knowsLatest && h.ConfirmedAt <= localApplied:
 			return 0, fmt.Errorf("%s: nodes %q and %q have committed different entries at index %d",
@@ -161,7 +163,8 @@ func (hs *Handshake) Validate(data []byte) (from uint64, err error) {
 	// An outdated DNS record can lead to a node that has taken over the recipient's IP address. The
 	// rejection makes the sender dial again, instead of keeping a connection to the wrong node.
 	if self := hs.replica.Node(); h.To != self.RaftID {
-		return 0, fmt.Errorf("%s: the address of member %d leads to member %d (node %q)", rejectWrongRecipient, h.To, self.RaftID, self.Name)
+		return 0, fmt.Errorf("%s: the address of member %d leads to member %d (node %q)",
+			rejectWrongRecipient, h.To, self.RaftID, self.Name)
 	}
 	if err := hs.compareTimelines(ref.Ledger, &h); err != nil {
 		return 0, err
@@ -172,8 +175,8 @@ func (hs *Handshake) Validate(data []byte) (from uint64, err error) {
 // compareTimelines rejects a peer that has a different entry at the last index that both nodes have applied. Raft would
 // mix the two logs, or replace one with a snapshot of the other.
 //
-// Timelines do not show which side was rolled back, so the rejection does not stop the peer. Otherwise one stale disk could
-// stop a healthy cluster. Instead, each node decides whether it must stop.
+// Timelines do not show which side was rolled back, so the rejection does not stop the peer. Otherwise
+// one stale disk could stop a healthy cluster. Instead, each node decides whether it must stop.
 func (hs *Handshake) compareTimelines(l *ledger.DiskLedger, h *hello) error {
 	local, applied := l.Timeline()
 	if h.Applied == 0 || len(local) == 0 {
@@ -190,21 +193,23 @@ func (hs *Handshake) compareTimelines(l *ledger.DiskLedger, h *hello) error {
 	case len(remote) == 0:
 		return nil
 	case !localKnown || !remoteKnown:
-		hs.Logger.Warn("cannot check for a rollback, because a node has missed too many elections", "member", h.ID, "index", index)
+		hs.Logger.Warn("cannot check for a rollback, because a node has missed too many elections",
+			"member", h.ID, "index", index)
 		return nil
 	case remoteSpan == localSpan:
 		return nil
 	}
-	conflict := fmt.Sprintf("nodes %q and %q have committed different entries at index %d", h.Name, hs.Config.NodeName, index)
+	conflict := fmt.Sprintf("nodes %q and %q have committed different entries at index %d",
+		h.Name, hs.Config.NodeName, index)
 	if hs.yieldsTo(l, h) {
 		hs.Lifecycle.Fail(fmt.Errorf("%w: %s", replica.ErrDiverged, conflict))
 	}
 	return fmt.Errorf("%s: %s", rejectOtherTimeline, conflict)
 }
 
-// yieldsTo reports whether this node must stop because its timeline conflicts with a peer's. The node with the older commits
-// stops, because the other is likely part of a running majority. A sole voter's recent commits are no sign of that: it may be
-// one disk that was restored to a time before the others joined.
+// yieldsTo reports whether this node must stop because its timeline conflicts with a peer's. The node with
+// the older commits stops, because the other is likely part of a running majority. A sole voter's recent
+// commits are no sign of that: it may be one disk that was restored to a time before the others joined.
 func (hs *Handshake) yieldsTo(l *ledger.DiskLedger, h *hello) bool {
 	if soleVoter := hs.membership.SoleVoter(); soleVoter != h.SoleVoter {
 		return soleVoter
@@ -227,14 +232,16 @@ func (hs *Handshake) HandleRejection(to uint64, reason string) {
 	}
 	switch code {
 	case rejectRemovedPermanently:
-		hs.Lifecycle.Fail(fmt.Errorf("%w permanently: %s; use an empty data directory to join as a new node", ErrRemoved, reason))
+		hs.Lifecycle.Fail(fmt.Errorf("%w permanently: %s; use an empty data directory to join as a new node",
+			ErrRemoved, reason))
 	case rejectRemoved:
 		hs.Lifecycle.Fail(fmt.Errorf("%w: %s; another data directory has joined under this name; "+
 			"start the node with that directory, or run quipu node rebuild on this one", ErrRemoved, reason))
 	case rejectStaleDataDir:
 		hs.Lifecycle.Fail(fmt.Errorf("%w: %s; run quipu node rebuild", ErrStaleDataDir, reason))
 	case rejectOtherHistory:
-		hs.Lifecycle.Fail(fmt.Errorf("%w: %s", replica.ErrDiverged, reason)) // either node may be the one that was rolled back
+		// Either node may be the one that was rolled back.
+		hs.Lifecycle.Fail(fmt.Errorf("%w: %s", replica.ErrDiverged, reason))
 	case rejectWrongCluster:
 		// A single rejection may mean that the peer is the misconfigured node.
 		if noQuorum {

@@ -67,7 +67,9 @@ func (inc *Incarnation) Begin() error {
 	node := inc.replica.Node()
 	e := ledger.Entry{
 		Type: ledger.EntryBegin, Incarnation: id, Node: inc.Config.NodeName, Timestamp: inc.clock.Timestamp(),
-		Member:            ledger.Member{ID: inc.ID, Peer: inc.Config.PeerAddr, HTTP: inc.Config.HTTPAddr, RESP: inc.Config.RESPAddr},
+		Member: ledger.Member{
+			ID: inc.ID, Peer: inc.Config.PeerAddr, HTTP: inc.Config.HTTPAddr, RESP: inc.Config.RESPAddr,
+		},
 		KnownIncarnations: [][16]byte{node.Incarnation},
 	}
 	for _, known := range node.Unconfirmed {
@@ -107,7 +109,8 @@ func (inc *Incarnation) HandleBeginEntry(l *ledger.DiskLedger, e *ledger.Entry, 
 		if _, removed := l.Removed(inc.ID); removed {
 			return ErrRemoved
 		}
-		return fmt.Errorf("%w: the cluster has recorded a later start of node %q; run quipu node rebuild", ErrStaleDataDir, e.Node)
+		return fmt.Errorf("%w: the cluster has recorded a later start of node %q; run quipu node rebuild",
+			ErrStaleDataDir, e.Node)
 	}
 	inc.activate(e.Index)
 	return nil

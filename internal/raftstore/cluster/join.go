@@ -176,7 +176,8 @@ func Rebuild(path, name string) error {
 	defer dir.Close()
 	if dir.Node().NeededForQuorum {
 		return fmt.Errorf("%w: the other nodes need node %q for a quorum and may be missing writes that it acknowledged; "+
-			"keep this data directory, and create a new cluster from one of the nodes with quipu node recover", replica.ErrRejected, name)
+			"keep this data directory, and create a new cluster from one of the nodes with quipu node recover",
+			replica.ErrRejected, name)
 	}
 	return dir.Leave()
 }
@@ -231,7 +232,8 @@ func (j *joiner) attempt(ctx context.Context) (replica.Identity, error) {
 			j.logStatus("waiting to join", addr,
 				fmt.Sprintf("this address does not belong to cluster %s; %s", j.cluster, lostDataRemedy))
 		case r.Cluster == datadir.ID{} && approvals[r.Name] != "": // an outdated DNS record may hide a member
-			j.logStatus("two join addresses lead to one node", addr, fmt.Sprintf("%s also leads to node %q", approvals[r.Name], r.Name))
+			j.logStatus("two join addresses lead to one node",
+				addr, fmt.Sprintf("%s also leads to node %q", approvals[r.Name], r.Name))
 		case r.Cluster == datadir.ID{}:
 			// Among several bootstrap nodes, the lowest name wins.
 			if !r.Bootstrap || j.cfg.NodeName < r.Name {
@@ -261,7 +263,7 @@ func (j *joiner) attempt(ctx context.Context) (replica.Identity, error) {
 		case r.State == StateRejected:
 			return replica.Identity{}, fmt.Errorf("join cluster through %s: %w: %s", addr, replica.ErrRejected, r.Reason)
 		case r.State == StateDone && r.ID != 0:
-			return replica.Identity{r.Cluster, r.ID}, nil
+			return replica.Identity{Cluster: r.Cluster, ID: r.ID}, nil
 		default:
 			j.logStatus("waiting to join", addr, r.Reason)
 		}

@@ -94,7 +94,9 @@ func summarize(fs vfs.FS, d *Dir) summary {
 // reopened returns the summary expected after the directory is closed and opened again.
 func (s summary) reopened() summary {
 	if !s.Node.Ready {
-		return summary{Node: Node{Name: s.Node.Name, Peers: s.Node.Peers, JoinKey: ID{0xff}, RepairCluster: s.Node.RepairCluster}}
+		return summary{
+			Node: Node{Name: s.Node.Name, Peers: s.Node.Peers, JoinKey: ID{0xff}, RepairCluster: s.Node.RepairCluster},
+		}
 	}
 	s.Dirs = []string{cmp.Or(s.Node.StateDir, stateDir), walDir} // sorted
 	return s

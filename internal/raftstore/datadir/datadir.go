@@ -217,7 +217,8 @@ func (d *Dir) load(name string, restore bool) error {
 	case err != nil:
 		return err
 	case node.Name != name:
-		return fmt.Errorf("belongs to node %q, not %q: start with --node %s, or use another directory", node.Name, name, node.Name)
+		return fmt.Errorf("belongs to node %q, not %q: start with --node %s, or use another directory",
+			node.Name, name, node.Name)
 	case node.Restoring && !restore:
 		return errors.New("quipu restore or quipu node recover was interrupted: " +
 			"run the command again, or remove the directory to start without its data")
@@ -356,7 +357,10 @@ func (d *Dir) Discard() error {
 }
 
 func resetMembership(n *Node) {
-	*n = Node{Name: n.Name, Peers: n.Peers, JoinKey: NewID(), Restoring: n.Restoring, RepairCluster: n.RepairCluster, RepairedAt: n.RepairedAt}
+	*n = Node{
+		Name: n.Name, Peers: n.Peers, JoinKey: NewID(), Restoring: n.Restoring,
+		RepairCluster: n.RepairCluster, RepairedAt: n.RepairedAt,
+	}
 }
 
 // BeginIncarnation generates an incarnation ID and durably records it as unconfirmed.

@@ -278,7 +278,8 @@ func TestSetPeers(t *testing.T) {
 	if err := d.SetPeers(make([]string, 1000), false); err != nil {
 		t.Fatal(err) // duplicates do not count toward the limit
 	}
-	if err := d.SetPeers([]string{strings.Repeat("x", 301)}, false); err == nil || !strings.Contains(err.Error(), "limit is 300") {
+	err := d.SetPeers([]string{strings.Repeat("x", 301)}, false)
+	if err == nil || !strings.Contains(err.Error(), "limit is 300") {
 		t.Fatalf("long address: got %v, want a limit error", err)
 	}
 }
@@ -343,7 +344,8 @@ func TestInUse(t *testing.T) {
 	if err := os.Remove(dir + "/LOCK"); err != nil {
 		t.Fatal(err)
 	}
-	if _, err = Open(dir, Options{NodeName: "a"}); err == nil || !strings.Contains(err.Error(), "in use by another process") {
+	_, err = Open(dir, Options{NodeName: "a"})
+	if err == nil || !strings.Contains(err.Error(), "in use by another process") {
 		t.Fatalf("second Open without LOCK: got %v, want ErrInUse", err)
 	}
 	d.Close()

@@ -12,7 +12,8 @@ import (
 	"strings"
 )
 
-// Format is the version of NODE. It also changes when the formats of the log or the state do, because NODE is read first.
+// Format is the version of NODE. It also changes when the formats of the log or the state do,
+// because NODE is read first.
 const Format = 3
 
 // ID is a random 16-byte identifier of a cluster, an incarnation or a join request.
@@ -146,11 +147,13 @@ func decodeNode(data []byte) (Node, error) {
 	// Verify the checksum first, so that a damaged format number is not taken for another format.
 	lastLine := strings.LastIndex(strings.TrimSuffix(text, "\n"), "\n") + 1
 	var sum uint32
-	if _, err := fmt.Sscanf(text[lastLine:], "crc32c %08x\n", &sum); err != nil || sum != crc32.Checksum(data[:lastLine], castagnoli) {
+	_, err := fmt.Sscanf(text[lastLine:], "crc32c %08x\n", &sum)
+	if err != nil || sum != crc32.Checksum(data[:lastLine], castagnoli) {
 		return Node{}, fmt.Errorf("%w: checksum mismatch", errMalformed)
 	}
 	if format != Format {
-		return Node{}, fmt.Errorf("NODE has format %d, but this release supports only format %d: %w", format, Format, ErrFormat)
+		return Node{}, fmt.Errorf("NODE has format %d, but this release supports only format %d: %w",
+			format, Format, ErrFormat)
 	}
 	lines := strings.SplitN(text[:lastLine], "\n", 3)
 	var n Node

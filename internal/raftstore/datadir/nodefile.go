@@ -56,7 +56,8 @@ func readNode(fsys vfs.FS, dir string) (Node, error) {
 		return Node{}, fmt.Errorf("NODE is %w (%v), and so is its copy (%v): %s", ErrCorrupt, err, copyErr, corruptRemedy)
 	}
 	if dataDir != "" {
-		return Node{}, fmt.Errorf("%w: %s/ exists but NODE is missing, and so is its copy: %s", ErrCorrupt, dataDir, corruptRemedy)
+		return Node{}, fmt.Errorf("%w: %s/ exists but NODE is missing, and so is its copy: %s",
+			ErrCorrupt, dataDir, corruptRemedy)
 	}
 	return Node{}, err
 }

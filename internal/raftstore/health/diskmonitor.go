@@ -124,7 +124,9 @@ func (m *DiskMonitor) Open(name string, opts ...vfs.OpenOption) (vfs.File, error
 }
 
 // OpenReadWrite implements wal.FS.
-func (m *DiskMonitor) OpenReadWrite(name string, category vfs.DiskWriteCategory, opts ...vfs.OpenOption) (vfs.File, error) {
+func (m *DiskMonitor) OpenReadWrite(
+	name string, category vfs.DiskWriteCategory, opts ...vfs.OpenOption,
+) (vfs.File, error) {
 	return m.monitor(m.FS.OpenReadWrite(name, category, opts...))
 }
 

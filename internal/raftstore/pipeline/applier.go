@@ -228,7 +228,9 @@ func (a *applier) applyConfChange(e *raftpb.Entry) error {
 			return err
 		}
 	} else {
-		*decoded = ledger.Entry{Type: ledger.EntryTime, Index: decoded.Index, Term: decoded.Term, Timestamp: decoded.Timestamp}
+		*decoded = ledger.Entry{
+			Type: ledger.EntryTime, Index: decoded.Index, Term: decoded.Term, Timestamp: decoded.Timestamp,
+		}
 	}
 	if _, err := a.attached.ledger.Apply(decoded); err != nil {
 		return err

@@ -32,7 +32,9 @@ const (
 	maxUncommittedBytes = 64 << 20
 )
 
-func newRaftCore(id uint64, cfg *replica.Config, log *wal.Log, state *ledger.DiskLedger, logger *slog.Logger) (*raftCore, error) {
+func newRaftCore(
+	id uint64, cfg *replica.Config, log *wal.Log, state *ledger.DiskLedger, logger *slog.Logger,
+) (*raftCore, error) {
 	applied, _ := state.Applied()
 	members, err := cluster.ConfState(state, id)
 	if err != nil {

@@ -43,7 +43,9 @@ func (q *holdQueue) add(in raftInput) bool {
 		q.others = append(q.others, in)
 		return true
 	}
-	i := slices.IndexFunc(q.batches, func(b heldBatch) bool { return b.incarnation == incarnation && b.sequence >= sequence })
+	i := slices.IndexFunc(q.batches, func(b heldBatch) bool {
+		return b.incarnation == incarnation && b.sequence >= sequence
+	})
 	switch {
 	case i >= 0 && q.batches[i].sequence == sequence:
 		return true

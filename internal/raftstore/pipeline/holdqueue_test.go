@@ -14,11 +14,15 @@ import (
 // TestHoldQueue checks that the queue drops resent batches, restores their order, and is bounded.
 func TestHoldQueue(t *testing.T) {
 	batch := func(incarnation byte, sequence uint64, padding int) raftInput {
-		e := ledger.Entry{Type: ledger.EntryBatch, Incarnation: [16]byte{incarnation}, Sequence: sequence, Batch: new(store.Batch)}
+		e := ledger.Entry{
+			Type: ledger.EntryBatch, Incarnation: [16]byte{incarnation}, Sequence: sequence, Batch: new(store.Batch),
+		}
 		return raftInput{forwarded: append(ledger.AppendEntry(nil, &e), make([]byte, padding)...)}
 	}
 	var q holdQueue
-	for _, in := range []raftInput{batch(1, 3, 0), batch(2, 1, 0), batch(1, 2, 0), batch(1, 3, 0), batch(1, 4, 0), batch(2, 1, 0)} {
+	for _, in := range []raftInput{
+		batch(1, 3, 0), batch(2, 1, 0), batch(1, 2, 0), batch(1, 3, 0), batch(1, 4, 0), batch(2, 1, 0),
+	} {
 		if !q.add(in) {
 			t.Fatal("the queue rejected a small batch")
 		}

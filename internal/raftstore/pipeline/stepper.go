@@ -160,7 +160,8 @@ func (s *stepper) finishRound(r *round) {
 		return // the round was canceled
 	}
 	core := s.attached.core
-	if len(r.entries) > 0 && core.node.Step(&raftpb.Message{Type: raftpb.MsgProp.Enum(), From: new(s.ID), Entries: r.entries}) != nil {
+	if len(r.entries) > 0 &&
+		core.node.Step(&raftpb.Message{Type: raftpb.MsgProp.Enum(), From: new(s.ID), Entries: r.entries}) != nil {
 		s.outbox.markLost() // leadership was lost or is being transferred
 	}
 	for i := range r.batches {

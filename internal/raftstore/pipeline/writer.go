@@ -125,7 +125,9 @@ func (w *logWriter) writePrefix(msgs []*raftpb.Message) (n int, err error) {
 			state = next
 		}
 		for _, e := range m.Entries {
-			w.entries = append(w.entries, wal.Entry{Term: e.GetTerm(), Index: e.GetIndex(), Type: uint8(e.GetType()), Data: e.Data})
+			w.entries = append(w.entries, wal.Entry{
+				Term: e.GetTerm(), Index: e.GetIndex(), Type: uint8(e.GetType()), Data: e.Data,
+			})
 			w.raftEntries = append(w.raftEntries, e)
 			bytes += len(e.Data)
 		}

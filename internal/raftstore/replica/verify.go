@@ -19,8 +19,8 @@ type Report struct {
 	Node  datadir.Node  `json:"node"`
 	Log   wal.Report    `json:"log"`
 	State ledger.Report `json:"state"` // as of the last checkpoint
-	// LastEntry is the last entry that Recover would apply. Of two members, the more up-to-date one has the higher term or,
-	// if the terms are equal, the higher index (Raft paper, section 5.4.1).
+	// LastEntry is the last entry that Recover would apply. Of two members, the more up-to-date one
+	// has the higher term or, if the terms are equal, the higher index (Raft paper, section 5.4.1).
 	LastEntry datadir.LogPosition `json:"lastEntry"`
 }
 
@@ -43,7 +43,8 @@ func Verify(fs wal.FS, dir string) (Report, error) {
 	}
 	r.LastEntry = datadir.LogPosition{Index: r.Log.LastIndex, Term: r.Log.LastTerm}
 	// After a crash during the installation of a snapshot, the log can be older than the state.
-	if p := r.Node.LogRestart; p != nil && cmp.Or(cmp.Compare(p.Term, r.Log.LastTerm), cmp.Compare(p.Index, r.Log.LastIndex)) > 0 {
+	p := r.Node.LogRestart
+	if p != nil && cmp.Or(cmp.Compare(p.Term, r.Log.LastTerm), cmp.Compare(p.Index, r.Log.LastIndex)) > 0 {
 		r.LastEntry = *p
 	}
 	return r, checkContinuity(r.Node, r.State.Index, r.Log.FirstIndex, r.Log.LastIndex)
@@ -55,7 +56,8 @@ func checkContinuity(node datadir.Node, index, first, last uint64) error {
 	case p != nil && index < p.Index:
 		return fmt.Errorf("%w: the state ends at entry %d, but was installed at entry %d", errLogMismatch, index, p.Index)
 	case p == nil && (index > last || index+1 < first):
-		return fmt.Errorf("%w: the state ends at entry %d, but the log holds entries %d to %d", errLogMismatch, index, first, last)
+		return fmt.Errorf("%w: the state ends at entry %d, but the log holds entries %d to %d",
+			errLogMismatch, index, first, last)
 	}
 	return nil
 }

@@ -265,7 +265,8 @@ func (f *Fetcher) storeChunk(c *chunkHeader, data []byte) (done bool, err error)
 		return true, err // install has already failed the store
 	}
 	f.installed.Add(1)
-	f.Logger.Info("snapshot installed", "index", f.manifest.Index, "bytes", f.fetchedBytes, "duration", f.Config.Now().Sub(f.startedAt))
+	f.Logger.Info("snapshot installed",
+		"index", f.manifest.Index, "bytes", f.fetchedBytes, "duration", f.Config.Now().Sub(f.startedAt))
 	return true, nil
 }
 

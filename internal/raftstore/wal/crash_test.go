@@ -120,7 +120,9 @@ func (c *crashingFS) fs() FS {
 		acked, _ := c.span()
 		disk := c.mem.CrashClone(vfs.CrashCloneCfg{UnsyncedDataPercent: len(c.crashes) % 3 * 50, RNG: c.rng})
 		_, started := c.span()
-		c.crashes = append(c.crashes, crash{disk, acked, started, fmt.Sprintf("%d (kind %d, %s)", len(c.crashes), op.Kind, op.Path)})
+		c.crashes = append(c.crashes, crash{
+			disk, acked, started, fmt.Sprintf("%d (kind %d, %s)", len(c.crashes), op.Kind, op.Path),
+		})
 		return nil
 	})))
 }

@@ -80,7 +80,8 @@ func (d damage) apply(files image) image {
 func damages(segments []*segment) []damage {
 	all := []damage{
 		{"delete", endPath, 0}, {"zero", endPath, 0}, {"flip", endPath, 3}, {"flip", endPath, endCopyBytes + 3},
-		{"truncate", endPath, 0}, {"truncate", endPath, endFileBytes - 1}, {"delete segments", "", 0}, {"delete directory", "", 0},
+		{"truncate", endPath, 0}, {"truncate", endPath, endFileBytes - 1}, {"delete segments", "", 0},
+		{"delete directory", "", 0},
 	}
 	for _, s := range segments {
 		all = append(all, damage{"delete", s.name, 0})

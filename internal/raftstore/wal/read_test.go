@@ -51,7 +51,8 @@ func TestConcurrentRead(t *testing.T) {
 			add := func(n int) {
 				for range n {
 					i := l.LastIndex() + 1
-					if err := l.Append(State{Term: 1}, []Entry{{Term: 1, Index: i, Data: bytes.Repeat([]byte{byte(i)}, 9000)}}); err != nil {
+					err := l.Append(State{Term: 1}, []Entry{{Term: 1, Index: i, Data: bytes.Repeat([]byte{byte(i)}, 9000)}})
+					if err != nil {
 						t.Fatal(err)
 					}
 				}

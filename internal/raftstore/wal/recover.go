@@ -73,13 +73,17 @@ func listSegments(fsys vfs.FS, dir string) (listing, error) {
 	for i := 1; i < len(files.live); i++ {
 		if s := files.live[i]; s.prevNumber != files.live[i-1].number {
 			missing := fsys.PathJoin(dir, segmentName(s.prevNumber))
-			return listing{}, &CorruptionError{File: missing, Reason: fmt.Sprintf("segment is missing, but %s refers to it", s.name)}
+			return listing{}, &CorruptionError{
+				File: missing, Reason: fmt.Sprintf("segment is missing, but %s refers to it", s.name),
+			}
 		}
 	}
 	// Truncate may have removed the predecessor of the first segment, but it never leaves it without a header.
 	for _, s := range files.unused {
 		if len(files.live) > 0 && s.number == files.live[0].prevNumber {
-			return listing{}, &CorruptionError{File: s.name, Reason: fmt.Sprintf("invalid header, but %s refers to it", files.live[0].name)}
+			return listing{}, &CorruptionError{
+				File: s.name, Reason: fmt.Sprintf("invalid header, but %s refers to it", files.live[0].name),
+			}
 		}
 	}
 	return files, nil
@@ -120,7 +124,9 @@ func readHeader(fsys vfs.FS, name string, number uint64) (s *segment, activated 
 		return nil, false, err
 	}
 	if ok {
-		return nil, false, &CorruptionError{File: name, Reason: fmt.Sprintf("invalid header followed by a valid frame at offset %d", off)}
+		return nil, false, &CorruptionError{
+			File: name, Reason: fmt.Sprintf("invalid header followed by a valid frame at offset %d", off),
+		}
 	}
 	return s, false, nil
 }

@@ -216,7 +216,8 @@ func Open(dir string, opts Options) (*Log, error) {
 		opts.SegmentBytes = defaultSegmentBytes
 	}
 	if opts.SegmentBytes < 4*BlockBytes || opts.SegmentBytes%BlockBytes != 0 {
-		return nil, fmt.Errorf("segment size %d: want a multiple of %d, at least %d", opts.SegmentBytes, BlockBytes, 4*BlockBytes)
+		return nil, fmt.Errorf("segment size %d: want a multiple of %d, at least %d",
+			opts.SegmentBytes, BlockBytes, 4*BlockBytes)
 	}
 	if opts.MaxSpares == 0 {
 		opts.MaxSpares = defaultMaxSpares
@@ -513,9 +514,13 @@ func (l *Log) Entries(lo, hi, maxBytes uint64) ([]Entry, error) {
 	entries := make([]Entry, len(locations))
 	for i, loc := range locations {
 		at := loc.off - start
-		e := Entry{Term: loc.term, Index: lo + uint64(i), Type: loc.kind, Data: data[at : at+int64(loc.bytes) : at+int64(loc.bytes)]}
+		e := Entry{
+			Term: loc.term, Index: lo + uint64(i), Type: loc.kind, Data: data[at : at+int64(loc.bytes) : at+int64(loc.bytes)],
+		}
 		if entrySum(e.Data) != loc.sum {
-			return nil, &CorruptionError{File: seg.name, Offset: loc.off, Reason: fmt.Sprintf("checksum mismatch in entry %d", e.Index)}
+			return nil, &CorruptionError{
+				File: seg.name, Offset: loc.off, Reason: fmt.Sprintf("checksum mismatch in entry %d", e.Index),
+			}
 		}
 		entries[i] = e
 	}
@@ -531,7 +536,8 @@ func (l *Log) pin(lo, hi, maxBytes uint64) ([]location, error) {
 		return nil, ErrClosed
 	}
 	if lo < l.base || hi > l.base+uint64(len(l.locations)) || lo >= hi {
-		return nil, fmt.Errorf("read entries [%d, %d): log contains entries %d to %d", lo, hi, l.base, l.base+uint64(len(l.locations))-1)
+		return nil, fmt.Errorf("read entries [%d, %d): log contains entries %d to %d",
+			lo, hi, l.base, l.base+uint64(len(l.locations))-1)
 	}
 	locations := l.locations[lo-l.base : hi-l.base]
 	// The read also spans the headers and padding between the entries.

@@ -519,11 +519,15 @@ func FuzzSegment(f *testing.F) {
 	f.Add(make([]byte, stateBytes), uint32(0), byte(frameMark), uint16(0), []byte{9, 9}, uint16(BlockBytes+8), uint64(7))
 	twoEntries := appendEntry(payload, &Entry{Term: 1, Index: 2})
 	f.Add(twoEntries, uint32(2), byte(frameAppend), uint16(BlockBytes), []byte(nil), uint16(0), uint64(2))
-	f.Fuzz(func(t *testing.T, payload []byte, entries uint32, kind byte, durable uint16, garbage []byte, at uint16, first uint64) {
+	f.Fuzz(func(
+		t *testing.T, payload []byte, entries uint32, kind byte, durable uint16, garbage []byte, at uint16, first uint64,
+	) {
 		if len(payload) > 1000 || len(garbage) > 1000 {
 			return
 		}
-		data := forgeSegment(first, frame{kind: frameKind(kind), entries: entries, payload: payload, confirmedEnd: int64(durable)})
+		data := forgeSegment(first, frame{
+			kind: frameKind(kind), entries: entries, payload: payload, confirmedEnd: int64(durable),
+		})
 		copy(data[at:], garbage)
 		fs := logWithSegment(t, data)
 		report, err := Verify("log", fs)
@@ -543,7 +547,8 @@ func FuzzSegment(f *testing.F) {
 		l = mustOpen(t, fs, "log")
 		defer l.Close()
 		if l.FirstIndex() != openedFirst || l.LastIndex() != openedLast {
-			t.Fatalf("after reopening: got entries %d to %d, want %d to %d", l.FirstIndex(), l.LastIndex(), openedFirst, openedLast)
+			t.Fatalf("after reopening: got entries %d to %d, want %d to %d",
+				l.FirstIndex(), l.LastIndex(), openedFirst, openedLast)
 		}
 	})
 }

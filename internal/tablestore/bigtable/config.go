@@ -60,7 +60,9 @@ func (c Config) location() string { return c.Project + "/" + c.Instance + "/" + 
 
 // newClient calls the constructor of one of the library's clients with the options for c. The client's
 // context is never canceled, because the client refreshes its credentials with it.
-func newClient[T any](ctx context.Context, c Config, create func(context.Context, ...option.ClientOption) (*T, error)) (*T, error) {
+func newClient[T any](
+	ctx context.Context, c Config, create func(context.Context, ...option.ClientOption) (*T, error),
+) (*T, error) {
 	var options []option.ClientOption
 	if c.Emulator != "" {
 		const maxResponseBytes = 256 << 20 // as for the service; the emulator sends a whole ring in one message

@@ -129,10 +129,12 @@ func TestCheckRouting(t *testing.T) {
 		profile *adminpb.AppProfile
 		want    []string
 	}{
-		"single cluster":   {single(true), nil},
-		"no transactions":  {single(false), []string{"does not allow single-row transactions"}},
-		"several clusters": {&adminpb.AppProfile{RoutingPolicy: &adminpb.AppProfile_MultiClusterRoutingUseAny_{}}, []string{"several clusters"}},
-		"no permission":    {nil, []string{"roles/bigtable.viewer"}},
+		"single cluster":  {single(true), nil},
+		"no transactions": {single(false), []string{"does not allow single-row transactions"}},
+		"several clusters": {
+			&adminpb.AppProfile{RoutingPolicy: &adminpb.AppProfile_MultiClusterRoutingUseAny_{}}, []string{"several clusters"},
+		},
+		"no permission": {nil, []string{"roles/bigtable.viewer"}},
 	} {
 		simulated := intercept(cfg, func(request, reply any, send func() error) error {
 			get, ok := request.(*adminpb.GetAppProfileRequest)
@@ -151,7 +153,8 @@ func TestCheckRouting(t *testing.T) {
 	_, err := bigtable.Open(t.Context(), intercept(cfg, func(any, any, func() error) error {
 		return status.Error(codes.FailedPrecondition, "injected")
 	}))
-	tabletest.WantError(t, "Open without transactions", err, "app-profiles update counting --project=project --instance=instance")
+	tabletest.WantError(t, "Open without transactions", err,
+		"app-profiles update counting --project=project --instance=instance")
 }
 
 // TestOpenUnavailable checks which errors make a starting node wait.

@@ -131,7 +131,9 @@ func (t *Table) mutate(ctx context.Context, key string, m *bt.Mutation) error {
 
 // mutateIf atomically applies ifTrue if a cell of the row matches the predicate, and otherwise ifFalse.
 // Either may be nil. The client library does not retry this request.
-func (t *Table) mutateIf(ctx context.Context, key string, predicate bt.Filter, ifTrue, ifFalse *bt.Mutation) (bool, error) {
+func (t *Table) mutateIf(
+	ctx context.Context, key string, predicate bt.Filter, ifTrue, ifFalse *bt.Mutation,
+) (bool, error) {
 	var matched bool
 	err := t.request(ctx, "conditional write", func(ctx context.Context) error {
 		return t.data.Apply(ctx, key, bt.NewCondMutation(predicate, ifTrue, ifFalse), bt.GetCondMutationResult(&matched))
@@ -252,7 +254,8 @@ func (t *Table) PutBlob(ctx context.Context, id table.BlobID, data []byte) error
 			m.Set(blobFamily, indexColumn(index), 0, chunk)
 			index++
 		}
-		if deleted, err := t.mutateIf(ctx, blobRow(id), columnFilter(tombstoneFamily, dataColumn), nil, m); err != nil || deleted {
+		deleted, err := t.mutateIf(ctx, blobRow(id), columnFilter(tombstoneFamily, dataColumn), nil, m)
+		if err != nil || deleted {
 			return err
 		}
 	}
@@ -290,11 +293,14 @@ func (t *Table) PutHeartbeat(ctx context.Context, h table.Heartbeat) error {
 
 // ReadHeartbeats implements table.Heartbeats.
 func (t *Table) ReadHeartbeats(ctx context.Context) (all []table.Heartbeat, err error) {
-	err = t.read(ctx, bt.PrefixRange(heartbeatPrefix), bt.FamilyFilter(heartbeatFamily), table.MaxHeartbeats, func(row bt.Row) {
-		cell := row[heartbeatFamily][0]
-		node, process, _ := strings.Cut(cell.Row[len(heartbeatPrefix):], "\x00")
-		all = append(all, table.Heartbeat{Node: node, Process: process, Value: cell.Value, Timestamp: int64(cell.Timestamp) / 1000})
-	})
+	err = t.read(ctx, bt.PrefixRange(heartbeatPrefix), bt.FamilyFilter(heartbeatFamily),
+		table.MaxHeartbeats, func(row bt.Row) {
+			cell := row[heartbeatFamily][0]
+			node, process, _ := strings.Cut(cell.Row[len(heartbeatPrefix):], "\x00")
+			all = append(all, table.Heartbeat{
+				Node: node, Process: process, Value: cell.Value, Timestamp: int64(cell.Timestamp) / 1000,
+			})
+		})
 	return all, err
 }
 

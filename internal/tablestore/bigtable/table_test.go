@@ -41,7 +41,9 @@ func intercept(cfg bigtable.Config, around func(request, reply any, send func() 
 	return cfg.WithDialOptions(grpc.WithUnaryInterceptor(
 		func(ctx context.Context, method string, request, reply any,
 			conn *grpc.ClientConn, invoke grpc.UnaryInvoker, _ ...grpc.CallOption) error {
-			return around(request, reply, func() error { return invoke(context.WithoutCancel(ctx), method, request, reply, conn) })
+			return around(request, reply, func() error {
+				return invoke(context.WithoutCancel(ctx), method, request, reply, conn)
+			})
 		}))
 }
 
@@ -101,7 +103,9 @@ func TestVersions(t *testing.T) {
 		must(t, db.PutBlob(ctx, kept, []byte{1}))
 		must(t, db.PutBlob(ctx, deleted, []byte{1}))
 		must(t, db.DeleteBlob(ctx, deleted))
-		_, err := db.Update(ctx, 0, table.Fence{Version: n}, table.Update{State: []byte{1}, Slots: []table.Slot{{Data: []byte{1}}}})
+		_, err := db.Update(ctx, 0, table.Fence{Version: n}, table.Update{
+			State: []byte{1}, Slots: []table.Slot{{Data: []byte{1}}},
+		})
 		must(t, err)
 		_, err = db.Now(ctx)
 		must(t, err)
@@ -135,12 +139,13 @@ func TestSpread(t *testing.T) {
 // TestInterruptedUpload fails the second request of an upload.
 func TestInterruptedUpload(t *testing.T) {
 	untilFailure := 0
-	db := bigtabletest.Open(t, intercept(bigtabletest.Init(t, table.Layout{Shards: 1}), func(_, _ any, send func() error) error {
-		if untilFailure--; untilFailure == 0 {
-			return status.Error(codes.Unavailable, "injected")
-		}
-		return send()
-	}))
+	db := bigtabletest.Open(t,
+		intercept(bigtabletest.Init(t, table.Layout{Shards: 1}), func(_, _ any, send func() error) error {
+			if untilFailure--; untilFailure == 0 {
+				return status.Error(codes.Unavailable, "injected")
+			}
+			return send()
+		}))
 	const chunks = 300
 	id, data := table.BlobID{Number: 1}, make([]byte, chunks*table.ChunkBytes)
 	untilFailure = 2

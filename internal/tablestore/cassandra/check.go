@@ -98,7 +98,8 @@ type keyspace struct {
 func (t *Table) readKeyspace(ctx context.Context) (keyspace, error) {
 	ks := keyspace{replicas: make(map[string]int)}
 	var options map[string]string
-	err := t.session.Query("SELECT replication, durable_writes FROM system_schema.keyspaces WHERE keyspace_name = ?", t.cfg.Keyspace).
+	err := t.session.Query("SELECT replication, durable_writes FROM system_schema.keyspaces WHERE keyspace_name = ?",
+		t.cfg.Keyspace).
 		ScanContext(ctx, &options, &ks.durableWrites)
 	if errors.Is(err, gocql.ErrNotFound) {
 		return ks, t.errUninitialized()
@@ -131,7 +132,8 @@ func (t *Table) countServers(ctx context.Context) (map[string]int, error) {
 	counts := make(map[string]int)
 	var coordinator string // both queries must go to one server, because its peers exclude itself
 	for _, from := range []string{"system.local", "system.peers"} {
-		iter := t.session.Query("SELECT tokens, data_center FROM " + from).Consistency(gocql.One).SetHostID(coordinator).IterContext(ctx)
+		iter := t.session.Query("SELECT tokens, data_center FROM " + from).Consistency(gocql.One).SetHostID(coordinator).
+			IterContext(ctx)
 		var tokens []string
 		var datacenter string
 		for iter.Scan(&tokens, &datacenter) {
@@ -170,9 +172,11 @@ func replicationFindings(cfg Config, ks keyspace, servers map[string]int) (found
 		found.add(alter, "keyspace %s has no replicas for consistency %s", cfg.Keyspace, cfg.quorumName())
 	case placed <= replicas/2:
 		found.add("add servers, or lower the replication with ALTER KEYSPACE for a trial",
-			"keyspace %s has %d replicas but only %d servers for them, so no write can reach a quorum", cfg.Keyspace, replicas, placed)
+			"keyspace %s has %d replicas but only %d servers for them, so no write can reach a quorum",
+			cfg.Keyspace, replicas, placed)
 	case replicas < 3:
-		found.add(alter, "keyspace %s has replication factor %d, so counting stops when one server is down", cfg.Keyspace, replicas)
+		found.add(alter, "keyspace %s has replication factor %d, so counting stops when one server is down",
+			cfg.Keyspace, replicas)
 	}
 	return found
 }
@@ -215,7 +219,8 @@ func (t *Table) probeServer(ctx context.Context, host *gocql.HostInfo) server {
 	}
 	s.responded, s.clockOffset = true, now.Sub(start.Add(time.Since(start)/2))
 
-	iter := query("SELECT name, value FROM system_views.settings WHERE name IN ('commitlog_sync', 'paxos_variant')").IterContext(ctx)
+	iter := query("SELECT name, value FROM system_views.settings WHERE name IN ('commitlog_sync', 'paxos_variant')").
+		IterContext(ctx)
 	settings := make(map[string]string)
 	for name, value := "", ""; iter.Scan(&name, &value); {
 		settings[name] = value
@@ -262,7 +267,8 @@ func settingsFindings(cfg Config, ks keyspace, servers []server) (unsafe, warnin
 			continue
 		case s.commitlogSync == "periodic" && replicas < 3:
 			unsafe.add(useBatch+", or use 3 replicas",
-				"server %s has commitlog_sync periodic, so with replication factor %d its crash loses acknowledged writes", s.address, replicas)
+				"server %s has commitlog_sync periodic, so with replication factor %d its crash loses acknowledged writes",
+				s.address, replicas)
 		case s.commitlogSync == "periodic":
 			warnings.add(useBatch, "server %s has commitlog_sync periodic, so a power loss on several servers at once "+
 				"can lose the last seconds of acknowledged writes", s.address)

@@ -73,7 +73,8 @@ func (c Config) withDefaults() (Config, error) {
 		errs = append(errs, err)
 	}
 	if !keyspacePattern.MatchString(c.Keyspace) {
-		errs = append(errs, fmt.Errorf("keyspace %q must start with a-z and have at most 48 characters from a-z, 0-9 and _", c.Keyspace))
+		errs = append(errs,
+			fmt.Errorf("keyspace %q must start with a-z and have at most 48 characters from a-z, 0-9 and _", c.Keyspace))
 	}
 	if c.Keyspace == "system" || strings.HasPrefix(c.Keyspace, "system_") {
 		errs = append(errs, fmt.Errorf("keyspace %q is reserved by Cassandra", c.Keyspace))
@@ -125,7 +126,8 @@ func parseReplication(text string) (map[string]int, error) {
 		datacenter := part[:max(colon, 0)]
 		n, err := strconv.Atoi(part[colon+1:])
 		if err != nil || n < 1 || !datacenterPattern.MatchString(datacenter) || replicas[datacenter] > 0 {
-			return nil, fmt.Errorf(`replication %q must be a number of replicas, such as "3", or a list such as "east:3,west:3"`, text)
+			return nil, fmt.Errorf(`replication %q must be a number of replicas, such as "3", or a list such as "east:3,west:3"`,
+				text)
 		}
 		replicas[datacenter] = n
 	}

@@ -14,7 +14,9 @@ func TestConfig(t *testing.T) {
 		t.Errorf("defaults = %+v, %v", cfg, err)
 	}
 	_, err = Config{Keyspace: "quipu; DROP", Replication: "0", Consistency: LocalQuorum, Timeout: -1}.withDefaults()
-	for _, text := range []string{"host is required", `keyspace "quipu; DROP"`, `replication "0"`, "requires a datacenter", "timeout"} {
+	for _, text := range []string{
+		"host is required", `keyspace "quipu; DROP"`, `replication "0"`, "requires a datacenter", "timeout",
+	} {
 		tabletest.WantError(t, "invalid fields", err, text)
 	}
 	_, err = Config{Hosts: []string{"db"}, Keyspace: "system_auth", Consistency: "one"}.withDefaults()
@@ -30,7 +32,9 @@ func TestParseReplication(t *testing.T) {
 			t.Errorf("parseReplication(%q) = %v, %v; want %s", text, got, err, want)
 		}
 	}
-	for _, text := range []string{"", "0", "-1", "3,3", ":3", "east:0", "east:three", "east:3,3", "east:3,east:2", "east'}; --:3"} {
+	for _, text := range []string{
+		"", "0", "-1", "3,3", ":3", "east:0", "east:three", "east:3,3", "east:3,east:2", "east'}; --:3",
+	} {
 		if got, err := parseReplication(text); err == nil {
 			t.Errorf("parseReplication(%q) = %v, want an error", text, got)
 		}

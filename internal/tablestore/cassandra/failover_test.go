@@ -43,7 +43,9 @@ func TestFailoverPolicy(t *testing.T) {
 			}
 		}
 		observe := func(elapsed time.Duration, err error) {
-			policy.ObserveBatch(t.Context(), gocql.ObservedBatch{Host: suspect, Start: time.Now().Add(-elapsed), End: time.Now(), Err: err})
+			policy.ObserveBatch(t.Context(), gocql.ObservedBatch{
+				Host: suspect, Start: time.Now().Add(-elapsed), End: time.Now(), Err: err,
+			})
 		}
 
 		observe(time.Millisecond, context.Canceled)

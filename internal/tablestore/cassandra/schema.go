@@ -50,8 +50,8 @@ var dataTables = map[string]string{
 	// chunks whose tombstone is still in another level, and the flush period gets tombstones out of the memtable.
 	// Tombstones alone are too small to start a compaction above level 0, so that space is freed by later uploads.
 	//
-	// Chunks have a constant timestamp, so only a Bloom filter can exclude an SSTable from a read, or show that a tombstone
-	// may be purged. Precise filters are cheap, because there are few partitions.
+	// Chunks have a constant timestamp, so only a Bloom filter can exclude an SSTable from a read, or
+	// show that a tombstone may be purged. Precise filters are cheap, because there are few partitions.
 	//
 	// Blobs are already compressed. Unlike disabled compression, NoopCompressor keeps the checksums that stop read
 	// repair from copying a corrupt chunk to other replicas.
@@ -132,7 +132,8 @@ func (t *Table) checkExisting(ctx context.Context, requested, stored table.Layou
 	if err != nil {
 		return err
 	}
-	return wrap("store the layout", t.execIdempotent(ctx, "UPDATE $ks.quipu_layout SET location = ? WHERE id = 0 IF EXISTS", location))
+	return wrap("store the layout",
+		t.execIdempotent(ctx, "UPDATE $ks.quipu_layout SET location = ? WHERE id = 0 IF EXISTS", location))
 }
 
 // location identifies the keyspace among the copies of its data. It is stored in the layout.
@@ -168,7 +169,8 @@ func (t *Table) execIdempotent(ctx context.Context, statement string, args ...an
 func retry(ctx context.Context, request func() error) error {
 	_, err := backoff.Retry(ctx, func() (none struct{}, err error) {
 		err = request()
-		if !hasCode(err, gocql.ErrCodeWriteTimeout, gocql.ErrCodeReadTimeout, gocql.ErrCodeCASWriteUnknown, gocql.ErrCodeInvalid) {
+		if !hasCode(err, gocql.ErrCodeWriteTimeout, gocql.ErrCodeReadTimeout,
+			gocql.ErrCodeCASWriteUnknown, gocql.ErrCodeInvalid) {
 			err = backoff.Permanent(err)
 		}
 		return none, err
@@ -205,7 +207,8 @@ func (t *Table) createKeyspace(ctx context.Context) error {
 	for datacenter, n := range servers {
 		if n < requestedIn(datacenter) {
 			return table.Finding{
-				Problem: fmt.Sprintf("datacenter %s has %d of the %d servers that the replicas need", datacenter, n, requestedIn(datacenter)),
+				Problem: fmt.Sprintf("datacenter %s has %d of the %d servers that the replicas need",
+					datacenter, n, requestedIn(datacenter)),
 				Remedy: fmt.Sprintf("add servers, wait for joining servers (nodetool status), "+
 					"or use --cassandra-replication %d for a trial", n),
 			}
@@ -215,7 +218,8 @@ func (t *Table) createKeyspace(ctx context.Context) error {
 	for _, datacenter := range slices.Sorted(maps.Keys(requested)) {
 		options += fmt.Sprintf(", '%s': %d", datacenter, requested[datacenter])
 	}
-	return wrap("create the keyspace", t.execIdempotent(ctx, "CREATE KEYSPACE IF NOT EXISTS $ks WITH replication = {"+options+"}"))
+	return wrap("create the keyspace",
+		t.execIdempotent(ctx, "CREATE KEYSPACE IF NOT EXISTS $ks WITH replication = {"+options+"}"))
 }
 
 // createTables creates the missing tables. Their IDs are derived from their names, because concurrent
@@ -245,8 +249,9 @@ func (t *Table) proposeLayout(ctx context.Context, layout table.Layout) (stored 
 	if err != nil {
 		return stored, err
 	}
-	err = t.execIdempotent(ctx, "INSERT INTO $ks.quipu_layout (id, schema_version, cluster_id, shards, consistency, location, ready) "+
-		"VALUES (0, ?, ?, ?, ?, ?, false) IF NOT EXISTS",
+	err = t.execIdempotent(ctx,
+		"INSERT INTO $ks.quipu_layout (id, schema_version, cluster_id, shards, consistency, location, ready) "+
+			"VALUES (0, ?, ?, ?, ?, ?, false) IF NOT EXISTS",
 		schemaVersion, layout.ClusterID[:], layout.Shards, t.cfg.quorumName(), location)
 	if err != nil {
 		return stored, wrap("store the layout", err)
@@ -269,7 +274,8 @@ type tableOptions struct {
 }
 
 func (t *Table) listTables(ctx context.Context) (map[string]tableOptions, error) {
-	iter := t.session.Query("SELECT table_name, read_repair, default_time_to_live FROM system_schema.tables WHERE keyspace_name = ?",
+	iter := t.session.Query(
+		"SELECT table_name, read_repair, default_time_to_live FROM system_schema.tables WHERE keyspace_name = ?",
 		t.cfg.Keyspace).IterContext(ctx)
 	tables := make(map[string]tableOptions)
 	var name string
@@ -320,7 +326,8 @@ func (t *Table) scanLayout(ctx context.Context, query *gocql.Query) (layout tabl
 		err = table.Finding{
 			Problem: fmt.Sprintf("keyspace %s uses consistency %s, but this node is configured for %s",
 				t.cfg.Keyspace, quorum, t.cfg.quorumName()),
-			Remedy: t.cql("use the keyspace's consistency, or stop all nodes, run a full repair, and execute UPDATE $ks.quipu_layout ") +
+			Remedy: t.cql("use the keyspace's consistency, or stop all nodes, run a full repair, "+
+				"and execute UPDATE $ks.quipu_layout ") +
 				"SET consistency = '" + strings.ReplaceAll(t.cfg.quorumName(), "'", "''") + "' WHERE id = 0 IF EXISTS",
 		}
 	}

@@ -120,7 +120,8 @@ func TestInitAfterDrop(t *testing.T) {
 	must(t, initialize(t, cfg))
 	db := cassandratest.Open(t, cfg)
 	head, err := db.ReadHeadSerial(t.Context(), 0)
-	if layout := db.Layout(); err != nil || head.Epoch != 0 || layout.Shards != 2 || layout.ClusterID == dropped.Layout().ClusterID {
+	layout := db.Layout()
+	if err != nil || head.Epoch != 0 || layout.Shards != 2 || layout.ClusterID == dropped.Layout().ClusterID {
 		t.Errorf("layout = %+v, head = %+v, %v; want a new layout and head", layout, head, err)
 	}
 }
@@ -175,7 +176,8 @@ func TestEarlierSchema(t *testing.T) {
 	wantRejected(t, cfg, "has schema version 3")
 	wantRejected(t, cfg, "a new keyspace and run quipu restore")
 	var tables int
-	query := cassandratest.Session(t, cfg).Query("SELECT count(*) FROM system_schema.tables WHERE keyspace_name = ?", cfg.Keyspace)
+	query := cassandratest.Session(t, cfg).Query("SELECT count(*) FROM system_schema.tables WHERE keyspace_name = ?",
+		cfg.Keyspace)
 	if err := query.Scan(&tables); err != nil || tables != 1 {
 		t.Errorf("the keyspace has %d tables, %v; want 1", tables, err)
 	}
@@ -237,7 +239,8 @@ func TestCheck(t *testing.T) {
 	exec(strings.Replace(createKeyspace, "CREATE", "ALTER", 1))
 	must(t, initialize(t, cfg))
 	tabletest.WantFindings(t, "initialized", check(t, cfg), oneReplica)
-	if sync, paxos, err := cassandratest.Open(t, cfg).Settings(t.Context()); sync != "batch" || paxos != "v2" || err != nil {
+	if sync, paxos, err := cassandratest.Open(t, cfg).Settings(t.Context()); sync != "batch" ||
+		paxos != "v2" || err != nil {
 		t.Errorf("settings = %q, %q, %v; want batch and v2", sync, paxos, err)
 	}
 
@@ -265,7 +268,8 @@ func TestSecured(t *testing.T) {
 	for _, role := range []string{"guest", "reader", "node", "owner"} {
 		exec("CREATE ROLE " + role + " WITH LOGIN = true AND PASSWORD = 'secret'")
 	}
-	exec("GRANT SELECT ON KEYSPACE $ks TO reader", "GRANT SELECT ON KEYSPACE $ks TO node", "GRANT MODIFY ON KEYSPACE $ks TO node",
+	exec("GRANT SELECT ON KEYSPACE $ks TO reader",
+		"GRANT SELECT ON KEYSPACE $ks TO node", "GRANT MODIFY ON KEYSPACE $ks TO node",
 		strings.Replace(createKeyspace, "$ks", "owned", 1), "GRANT ALL PERMISSIONS ON KEYSPACE owned TO owner")
 	node := superuser
 	node.User, node.Password = "node", "secret"
@@ -282,9 +286,15 @@ func TestSecured(t *testing.T) {
 		"no TLS":            {func(c *cassandra.Config) { c.TLS = nil }, "quipu store check", "TLS"},
 		"unknown authority": {func(c *cassandra.Config) { c.TLS = new(tls.Config) }, "unknown authority", "TLS"},
 		"no user":           {func(c *cassandra.Config) { c.User = "" }, "authentication required", "user and password"},
-		"wrong password":    {func(c *cassandra.Config) { c.Password = "wrong" }, "password are incorrect", "user and password"},
-		"no permissions":    {func(c *cassandra.Config) { c.User = "guest" }, "no SELECT permission", "SELECT ON KEYSPACE secured TO guest"},
-		"read-only":         {func(c *cassandra.Config) { c.User = "reader" }, "no MODIFY permission", "MODIFY ON KEYSPACE secured TO reader"},
+		"wrong password": {func(c *cassandra.Config) {
+			c.Password = "wrong"
+		}, "password are incorrect", "user and password"},
+		"no permissions": {func(c *cassandra.Config) {
+			c.User = "guest"
+		}, "no SELECT permission", "SELECT ON KEYSPACE secured TO guest"},
+		"read-only": {func(c *cassandra.Config) {
+			c.User = "reader"
+		}, "no MODIFY permission", "MODIFY ON KEYSPACE secured TO reader"},
 	} {
 		cfg := node
 		test.change(&cfg)

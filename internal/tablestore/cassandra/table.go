@@ -114,7 +114,8 @@ func notNull(b []byte) []byte {
 // headQuery also selects slot, because Cassandra rejects the restriction if only static columns are selected.
 func (t *Table) headQuery(shard int) *gocql.Query {
 	return t.session.Query(
-		t.cql("SELECT epoch, owner_token, version, owner, state, slot FROM $ks.heads WHERE shard = ? AND slot = ?"), shard, headSlot)
+		t.cql("SELECT epoch, owner_token, version, owner, state, slot FROM $ks.heads WHERE shard = ? AND slot = ?"),
+		shard, headSlot)
 }
 
 // ReadHead implements table.Heads.
@@ -144,7 +145,8 @@ func scanHead(ctx context.Context, query *gocql.Query) (table.Head, error) {
 // ReadSlots implements table.Heads.
 func (t *Table) ReadSlots(ctx context.Context, shard, from, to int) ([][]byte, error) {
 	slots := make([][]byte, to-from)
-	iter := t.session.Query(t.cql("SELECT slot, data FROM $ks.heads WHERE shard = ? AND slot >= ? AND slot < ?"), shard, from, to).
+	iter := t.session.Query(t.cql("SELECT slot, data FROM $ks.heads WHERE shard = ? AND slot >= ? AND slot < ?"),
+		shard, from, to).
 		PageSize(maxPageBytes / table.SlotBytes).IterContext(ctx)
 	var index int
 	for data := []byte(nil); iter.Scan(&index, &data); data = nil {
@@ -159,7 +161,8 @@ func (t *Table) ReadSlots(ctx context.Context, shard, from, to int) ([][]byte, e
 // Acquire implements table.Heads.
 func (t *Table) Acquire(ctx context.Context, shard int, epoch uint64, token table.Token, owner []byte) (bool, error) {
 	batch := t.session.Batch(gocql.UnloggedBatch)
-	batch.Query(t.cql("UPDATE $ks.heads SET epoch = ?, owner_token = ?, version = 0, owner = ? WHERE shard = ? IF epoch = ?"),
+	batch.Query(
+		t.cql("UPDATE $ks.heads SET epoch = ?, owner_token = ?, version = 0, owner = ? WHERE shard = ? IF epoch = ?"),
 		int64(epoch+1), token[:], notNull(owner), shard, int64(epoch))
 	applied, err := compareAndSwap(ctx, batch)
 	return applied, wrap("acquire a head", err)
@@ -171,7 +174,8 @@ func (t *Table) Update(ctx context.Context, shard int, fence table.Fence, u tabl
 	epoch, token, version := int64(fence.Epoch), fence.Token[:], int64(fence.Version)
 	batch := t.session.Batch(gocql.UnloggedBatch)
 	batch.Query(t.cql("UPDATE $ks.heads SET epoch = ?, owner_token = ?, version = ?, state = ? WHERE shard = ? "+
-		"IF epoch = ? AND owner_token = ? AND version = ?"), epoch, token, version+1, notNull(u.State), shard, epoch, token, version)
+		"IF epoch = ? AND owner_token = ? AND version = ?"), epoch, token, version+1,
+		notNull(u.State), shard, epoch, token, version)
 	if u.Release {
 		batch.Query(t.cql("UPDATE $ks.heads SET owner = 0x WHERE shard = ?"), shard)
 	}
@@ -206,7 +210,9 @@ func (t *Table) PutBlob(ctx context.Context, id table.BlobID, data []byte) error
 	for part := range slices.Chunk(data, maxBatchBytes) {
 		batch := t.session.Batch(gocql.UnloggedBatch)
 		for chunk := range slices.Chunk(part, table.ChunkBytes) {
-			batch.Entries = append(batch.Entries, gocql.BatchEntry{Stmt: statement, Args: []any{chunk, key, index}, Idempotent: true})
+			batch.Entries = append(batch.Entries, gocql.BatchEntry{
+				Stmt: statement, Args: []any{chunk, key, index}, Idempotent: true,
+			})
 			index++
 		}
 		if err := batch.ExecContext(ctx); err != nil {
@@ -238,8 +244,9 @@ func (t *Table) ReadBlob(ctx context.Context, id table.BlobID, from, to int) ([]
 	return data, nil
 }
 
-// DeleteBlob writes a partition tombstone with the server's time. That exceeds the timestamp of all chunks, including those that
-// arrive later, and those that got a new timestamp when the keyspace was copied row by row.
+// DeleteBlob writes a partition tombstone with the server's time. That exceeds the timestamp of all
+// chunks, including those that arrive later, and those that got a new timestamp when the keyspace
+// was copied row by row.
 func (t *Table) DeleteBlob(ctx context.Context, id table.BlobID) error {
 	query := t.session.Query(t.cql("DELETE FROM $ks.blobs WHERE id = ?"), id.String())
 	return wrap("delete blob "+id.String(), query.ExecContext(ctx))
@@ -248,7 +255,8 @@ func (t *Table) DeleteBlob(ctx context.Context, id table.BlobID) error {
 // PutHeartbeat implements table.Heartbeats.
 func (t *Table) PutHeartbeat(ctx context.Context, h table.Heartbeat) error {
 	statement := t.cql("UPDATE $ks.heartbeats USING TIMESTAMP ? SET data = ? WHERE id = 0 AND node = ? AND process = ?")
-	return wrap("write a heartbeat", t.session.Query(statement, h.Timestamp*1000, h.Value, h.Node, h.Process).ExecContext(ctx))
+	return wrap("write a heartbeat",
+		t.session.Query(statement, h.Timestamp*1000, h.Value, h.Node, h.Process).ExecContext(ctx))
 }
 
 // ReadHeartbeats implements table.Heartbeats.

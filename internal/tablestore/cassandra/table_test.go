@@ -36,7 +36,9 @@ func must(t *testing.T, err error) {
 }
 
 func TestConformance(t *testing.T) {
-	tabletest.Run(t, func(t *testing.T) table.Table { return cassandratest.Open(t, cassandratest.Init(t, table.Layout{})) })
+	tabletest.Run(t, func(t *testing.T) table.Table {
+		return cassandratest.Open(t, cassandratest.Init(t, table.Layout{}))
+	})
 }
 
 func wantMissing(t *testing.T, db table.Blobs, id table.BlobID, from, to int) {
@@ -67,7 +69,8 @@ func TestNoWarnings(t *testing.T) {
 	log, err := os.ReadFile(filepath.Join(testserver.Shared(t, "cassandra", 1).Dir, "1", "log"))
 	must(t, err)
 	for line := range strings.Lines(string(log)) {
-		if strings.Contains(line, cfg.Keyspace) && (strings.Contains(line, "tombstone cells") || strings.Contains(line, "Batch for")) {
+		if strings.Contains(line, cfg.Keyspace) &&
+			(strings.Contains(line, "tombstone cells") || strings.Contains(line, "Batch for")) {
 			t.Errorf("Cassandra logged: %s", line)
 		}
 	}
@@ -75,7 +78,9 @@ func TestNoWarnings(t *testing.T) {
 
 // throughProxy returns cfg with a proxy in front of its server. inject applies a fault to the next request
 // whose first statement contains the given text.
-func throughProxy(t *testing.T, cfg cassandra.Config) (_ cassandra.Config, _ *cqlproxy.Proxy, inject func(string, cqlproxy.Fault)) {
+func throughProxy(
+	t *testing.T, cfg cassandra.Config,
+) (_ cassandra.Config, _ *cqlproxy.Proxy, inject func(string, cqlproxy.Fault)) {
 	type plan struct {
 		text  string
 		fault cqlproxy.Fault
@@ -97,7 +102,8 @@ func TestLostRequests(t *testing.T) {
 	cfg, proxy, inject := throughProxy(t, cassandratest.Init(t, table.Layout{}))
 	db, ctx := cassandratest.Open(t, cfg), t.Context()
 	faults := map[tabletest.Fault]cqlproxy.Fault{
-		tabletest.LoseRequest: cqlproxy.LoseRequest, tabletest.LoseReply: cqlproxy.LoseAnswer, tabletest.DelayRequest: cqlproxy.Late,
+		tabletest.LoseRequest: cqlproxy.LoseRequest, tabletest.LoseReply: cqlproxy.LoseAnswer,
+		tabletest.DelayRequest: cqlproxy.Late,
 	}
 	tabletest.RunCASFaults(t, db, func(f tabletest.Fault) { inject(" IF ", faults[f]) }, proxy.Deliver)
 
@@ -155,7 +161,8 @@ func TestUnresponsiveCoordinator(t *testing.T) {
 				}
 			}
 		}
-		poll.UntilNoError(t, "the final reads", func() error { return w.verify(t.Context()) }) // they have the short timeout too
+		// They have the short timeout too.
+		poll.UntilNoError(t, "the final reads", func() error { return w.verify(t.Context()) })
 	}
 }
 
@@ -190,7 +197,8 @@ func (w *writer) commit(ctx context.Context) error {
 // verify checks that the database has all commits. The last call of commit must have succeeded.
 func (w *writer) verify(ctx context.Context) error {
 	n := int(w.commits)
-	if head, err := w.db.ReadHead(ctx, w.shard); err != nil || head.Version != uint64(n) || string(head.State) != fmt.Sprint(n) {
+	if head, err := w.db.ReadHead(ctx, w.shard); err != nil || head.Version != uint64(n) ||
+		string(head.State) != fmt.Sprint(n) {
 		return fmt.Errorf("head after %d commits = %+v, %v", n, head, err)
 	}
 	slots, err := w.db.ReadSlots(ctx, w.shard, 0, table.RingSlots)

@@ -25,9 +25,10 @@ import (
 // A blob is deleted only after it became obsolete, and a root that was captured later is known to be committed. Every
 // future root descends from that one, so the deletion is harmless even if it arrives long after a takeover.
 //
-// The database cannot list a shard's blobs, so a successor must be able to name every blob that a crash leaves behind. The
-// root lists those that are older than itself. For the newer ones, an owner reserves numbers in the head before it uploads
-// them. A successor deletes all reserved blobs after the root, and only then replaces the reservation with its own.
+// The database cannot list a shard's blobs, so a successor must be able to name every blob that a
+// crash leaves behind. The root lists those that are older than itself. For the newer ones, an
+// owner reserves numbers in the head before it uploads them. A successor deletes all reserved blobs
+// after the root, and only then replaces the reservation with its own.
 
 const (
 	reservationSize   = 32
@@ -161,7 +162,9 @@ func (b *blobStore) upload(id table.BlobID, data []byte) error {
 		return err
 	}
 	b.bytesWritten.Add(int64(len(data)))
-	return b.retry("upload blob", writeTimeout, 0, func(ctx context.Context) error { return b.cfg.Blobs.PutBlob(ctx, id, data) })
+	return b.retry("upload blob", writeTimeout, 0, func(ctx context.Context) error {
+		return b.cfg.Blobs.PutBlob(ctx, id, data)
+	})
 }
 
 func (b *blobStore) delete(ids []table.BlobID) error {
@@ -172,7 +175,9 @@ func (b *blobStore) delete(ids []table.BlobID) error {
 			break
 		}
 		group.Go(func() error {
-			return b.retry("delete blob", writeTimeout, 0, func(ctx context.Context) error { return b.cfg.Blobs.DeleteBlob(ctx, id) })
+			return b.retry("delete blob", writeTimeout, 0, func(ctx context.Context) error {
+				return b.cfg.Blobs.DeleteBlob(ctx, id)
+			})
 		})
 	}
 	_ = group.Wait() // a call fails only after the stop
@@ -196,7 +201,9 @@ func (b *blobStore) withHead(do func() error) error {
 // commit changes the head. headLock must be held.
 func (b *blobStore) commit(head headState, offset uint64) error {
 	checkpoint := ring.Checkpoint{Offset: offset, Data: head.encode()}
-	err := b.retry("update head", writeTimeout, 0, func(ctx context.Context) error { return b.cfg.Commit(ctx, checkpoint) })
+	err := b.retry("update head", writeTimeout, 0, func(ctx context.Context) error {
+		return b.cfg.Commit(ctx, checkpoint)
+	})
 	if err == nil {
 		b.head, b.offset = head, offset
 	}
@@ -225,8 +232,8 @@ func (b *blobStore) setRoot(root Root, offset uint64) error {
 	return nil
 }
 
-// capture fills in a new root, and returns its ID. It calls files while no table can be added or removed, so the root has
-// every table that the manifest lists.
+// capture fills in a new root, and returns its ID. It calls files while no table can be added or
+// removed, so the root has every table that the manifest lists.
 func (b *blobStore) capture(root *rootContents, files func() (map[string][]byte, error)) (id table.BlobID, err error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -348,7 +355,8 @@ func (b *blobStore) stats() Stats {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	stats := Stats{
-		Blobs: int64(len(b.tables)), ObsoleteBlobs: int64(len(b.unused)), BytesRead: b.bytesRead.Load(), BytesWritten: b.bytesWritten.Load(),
+		Blobs: int64(len(b.tables)), ObsoleteBlobs: int64(len(b.unused)),
+		BytesRead: b.bytesRead.Load(), BytesWritten: b.bytesWritten.Load(),
 	}
 	for _, blob := range b.tables {
 		stats.BlobBytes += blob.Size

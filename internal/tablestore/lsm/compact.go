@@ -20,7 +20,8 @@ const (
 	// Every reclaimInterval, tombstones are compacted if that frees one part in garbageDivisor of the bytes that it reads.
 	reclaimInterval = 10 * time.Second
 	garbageDivisor  = 10
-	// maxCompactionBytes is about the most that compactAt reads, because Pebble limits the overlap of each table that it writes.
+	// maxCompactionBytes is about the most that compactAt reads, because Pebble limits the overlap of
+	// each table that it writes.
 	maxCompactionBytes = 256 << 20
 	// Every purgeInterval, all tombstones are compacted.
 	purgeInterval = 24 * time.Hour
@@ -36,8 +37,8 @@ func (s *Store) StartCompactions() {
 	s.scheduler.started.Notify()
 }
 
-// scheduler implements pebble.CompactionScheduler and pebble.CompactionGrantHandle. It runs one compaction of its shard at
-// a time, and the shards of a node take turns.
+// scheduler implements pebble.CompactionScheduler and pebble.CompactionGrantHandle. It runs one
+// compaction of its shard at a time, and the shards of a node take turns.
 type scheduler struct {
 	db                        pebble.DBForCompaction
 	started, wanted, finished background.Signal
@@ -78,8 +79,8 @@ func (c *scheduler) Started()                                          {}
 func (c *scheduler) MeasureCPU(pebble.CompactionGoroutineKind)         {}
 func (c *scheduler) CumulativeStats(pebble.CompactionGrantHandleStats) {}
 
-// dropExpired makes the next flush delete the expired ranges that still have keys. The ranges grow with every record, but
-// a range deletion in every flush would slow down reads and compactions.
+// dropExpired makes the next flush delete the expired ranges that still have keys. The ranges grow
+// with every record, but a range deletion in every flush would slow down reads and compactions.
 func (s *Store) dropExpired() error {
 	s.mu.RLock()
 	expired := s.active.expired
@@ -102,8 +103,8 @@ func (s *Store) dropExpired() error {
 	return nil
 }
 
-// reclaim frees the space of deleted data, which Pebble would do only as a side effect of further writes. That also keeps
-// scans from reading many deleted keys.
+// reclaim frees the space of deleted data, which Pebble would do only as a side effect of further
+// writes. That also keeps scans from reading many deleted keys.
 func (s *Store) reclaim() error {
 	start := time.Now()
 	purge := start.Sub(time.Unix(s.purgedAt.Load(), 0)).Abs() >= purgeInterval
@@ -120,7 +121,8 @@ func (s *Store) reclaim() error {
 		tables := slices.Concat(levels...) // upper levels first, so that the lower ones are rewritten only once
 		s.countFilters(tables)
 		i := slices.IndexFunc(tables, func(t pebble.SSTableInfo) bool {
-			return t.SmallestSeqNum <= newest && t.TableStats.NumDeletions > 0 && (purge || isWorthCompacting(levels, &t, dropped))
+			return t.SmallestSeqNum <= newest && t.TableStats.NumDeletions > 0 &&
+				(purge || isWorthCompacting(levels, &t, dropped))
 		})
 		if i < 0 {
 			if purge && !slices.ContainsFunc(tables, pebblekv.LacksStats) {
@@ -129,15 +131,16 @@ func (s *Store) reclaim() error {
 			return nil
 		}
 		isLowest := i >= len(tables)-len(levels[len(levels)-1])
-		if err := s.compactAt(tables[i].Smallest.UserKey, isLowest); err != nil && !errors.Is(err, pebble.ErrCancelledCompaction) {
+		err := s.compactAt(tables[i].Smallest.UserKey, isLowest)
+		if err != nil && !errors.Is(err, pebble.ErrCancelledCompaction) {
 			return err
 		}
 	}
 	return err
 }
 
-// isWorthCompacting compares the space that the tombstones of t free with the cost of compactAt. dropped tells whether a
-// recent flush has deleted a range.
+// isWorthCompacting compares the space that the tombstones of t free with the cost of compactAt.
+// dropped tells whether a recent flush has deleted a range.
 func isWorthCompacting(levels [][]pebble.SSTableInfo, t *pebble.SSTableInfo, dropped bool) bool {
 	freed := pebblekv.DeletedBytes(t)
 	for i := range levels[0] {

@@ -15,8 +15,8 @@ import (
 // dir is Pebble's directory.
 const dir = "shard"
 
-// blobFS is the file system of one shard's Pebble. It is in memory, except that an sstable is an empty file whose contents
-// are in a blob.
+// blobFS is the file system of one shard's Pebble. It is in memory, except that an sstable is an
+// empty file whose contents are in a blob.
 type blobFS struct {
 	*vfs.MemFS
 	blobs     *blobStore
@@ -54,7 +54,8 @@ func syncDir(fs vfs.FS, path string) error {
 
 func isTable(path string) bool { return strings.HasSuffix(path, ".sst") }
 
-// syncedFiles returns the files other than sstables as a power failure would leave them. Pebble can always open that state.
+// syncedFiles returns the files other than sstables as a power failure would leave them. Pebble can
+// always open that state.
 func (fs *blobFS) syncedFiles() (map[string][]byte, error) {
 	synced, files := fs.CrashClone(vfs.CrashCloneCfg{}), make(map[string][]byte)
 	names, err := synced.List(dir)
@@ -85,7 +86,9 @@ func (fs *blobFS) Open(path string, opts ...vfs.OpenOption) (vfs.File, error) {
 	if err != nil || !isTable(path) {
 		return f, err
 	}
-	return &blobReader{File: f, fs: fs, blob: fs.blobs.find(path), sequential: slices.Contains(opts, vfs.SequentialReadsOption)}, nil
+	return &blobReader{
+		File: f, fs: fs, blob: fs.blobs.find(path), sequential: slices.Contains(opts, vfs.SequentialReadsOption),
+	}, nil
 }
 
 func (fs *blobFS) Stat(path string) (vfs.FileInfo, error) {
@@ -143,8 +146,8 @@ func newReadaheadCache() *readaheadCache {
 	return cache
 }
 
-// blobReader is an sstable that is open for reading. It reads ahead only if reads are contiguous. Pebble's own readahead
-// tolerates gaps, so it would read whole sstables for a batch of random keys.
+// blobReader is an sstable that is open for reading. It reads ahead only if reads are contiguous.
+// Pebble's own readahead tolerates gaps, so it would read whole sstables for a batch of random keys.
 type blobReader struct {
 	vfs.File
 	fs         *blobFS

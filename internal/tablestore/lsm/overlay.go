@@ -20,8 +20,8 @@ const (
 	entryBytes = 64
 )
 
-// layer is the part of the overlay between two flushes. Layers link only to newer layers. A view keeps the layer that was
-// oldest when its fetch began, and the garbage collector frees the layers before that.
+// layer is the part of the overlay between two flushes. Layers link only to newer layers. A view keeps
+// the layer that was oldest when its fetch began, and the garbage collector frees the layers before that.
 type layer struct {
 	start, end uint64                    // the ring offsets of the layer's records
 	entries    btree.Map[string, []byte] // aliases the records; a nil value is a deletion
@@ -77,8 +77,8 @@ func deleteRanges(b *pebble.Batch, ranges []kv.Range) {
 	}
 }
 
-// Apply adds a committed record from EncodeRecord to the overlay. end is the ring offset after the record. Apply does no
-// I/O, and does not retain record.
+// Apply adds a committed record from EncodeRecord to the overlay. end is the ring offset after the
+// record. Apply does no I/O, and does not retain record.
 func (s *Store) Apply(record []byte, end uint64) error {
 	record = bytes.Clone(record) // also drops the spare capacity
 	s.mu.Lock()

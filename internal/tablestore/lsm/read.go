@@ -20,9 +20,9 @@ const (
 	readersPerFetch, minKeysPerReader = 16, 4
 )
 
-// read calls do for each index below n, concurrently, and each with its own iterator. Pebble cannot cancel a read of a file,
-// so do may still be running after read has returned an error. It must therefore not refer to a layer, which would keep all
-// later layers in memory.
+// read calls do for each index below n, concurrently, and each with its own iterator. Pebble cannot
+// cancel a read of a file, so do may still be running after read has returned an error. It must
+// therefore not refer to a layer, which would keep all later layers in memory.
 func (s *Store) read(
 	ctx context.Context, readers *semaphore.Weighted, opts pebble.IterOptions, n int, do func(*pebble.Iterator, int),
 ) error {
@@ -122,16 +122,17 @@ func (s *Store) Fetch(ctx context.Context, keys [][]byte) (kv.KeyView, error) {
 	slices.SortFunc(missing, func(a, b lookup) int { return bytes.Compare(a.key, b.key) })
 	parts := slices.Collect(slices.Chunk(missing, max(len(missing)/readersPerFetch+1, minKeysPerReader)))
 	filtersFit := pebblekv.FiltersFit(s.resources.filterBytes.Load(), s.resources.blocks.MaxSize())
-	err := s.read(ctx, s.lookups, pebble.IterOptions{UseL6Filters: filtersFit}, len(parts), func(it *pebble.Iterator, part int) {
-		for _, l := range parts[part] {
-			if it.SeekPrefixGE(l.key) { // a key is its own prefix
-				values[l.index] = copyValue(it)
+	err := s.read(ctx, s.lookups, pebble.IterOptions{UseL6Filters: filtersFit}, len(parts),
+		func(it *pebble.Iterator, part int) {
+			for _, l := range parts[part] {
+				if it.SeekPrefixGE(l.key) { // a key is its own prefix
+					values[l.index] = copyValue(it)
+				}
+				if it.Error() != nil || ctx.Err() != nil {
+					return
+				}
 			}
-			if it.Error() != nil || ctx.Err() != nil {
-				return
-			}
-		}
-	})
+		})
 	if err != nil {
 		return nil, err
 	}

@@ -122,8 +122,8 @@ func (s *Store) Snapshot(ctx context.Context) (Root, error) {
 // KeepSnapshot restarts the PinDuration of a root from Snapshot, or returns ErrNotPinned.
 func (s *Store) KeepSnapshot(root Root) error { return s.blobs.renewPin(root) }
 
-// View calls read with a file system in which dir is the Pebble database of a root. read must open it read-only. If read
-// fails because of a missing or damaged blob, the error matches ErrCorrupt.
+// View calls read with a file system in which dir is the Pebble database of a root. read must open
+// it read-only. If read fails because of a missing or damaged blob, the error matches ErrCorrupt.
 func View(ctx context.Context, blobs table.Blobs, root Root, read func(dir string, fs vfs.FS) error) error {
 	b := newBlobStore(ctx, Config{Blobs: blobs, Logger: slog.New(slog.DiscardHandler)}, nil)
 	defer b.stop(errClosed)

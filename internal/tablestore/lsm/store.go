@@ -11,8 +11,9 @@
 // A new owner opens the root that the head names, and replays the later records. It copies no data. blobs.go has the
 // rules for deleting blobs.
 //
-// Pebble never sees a transient error. The file system repeats a failed call until it succeeds or the Store stops, and a
-// stopped Store returns no data. Neither a timeout nor a missing blob can therefore look like an absent key.
+// Pebble never sees a transient error. The file system repeats a failed call until it succeeds or
+// the Store stops, and a stopped Store returns no data. Neither a timeout nor a missing blob can
+// therefore look like an absent key.
 package lsm
 
 import (
@@ -36,8 +37,8 @@ import (
 	"github.com/quipudb/quipu/internal/tablestore/table"
 )
 
-// ErrCorrupt means that a blob is missing or damaged. That is data loss only if the reader still owns the shard, because
-// a successor deletes the blobs that it no longer needs.
+// ErrCorrupt means that a blob is missing or damaged. That is data loss only if the reader still
+// owns the shard, because a successor deletes the blobs that it no longer needs.
 var ErrCorrupt = errors.New("missing or corrupt blob")
 
 var errClosed = errors.New("the shard's storage is closed")
@@ -63,8 +64,9 @@ type Resources struct {
 func NewResources(shards int, blockCacheBytes, overlayBytes int64) *Resources {
 	reserved := overlayBytes / 4
 	return &Resources{
-		blocks: pebble.NewCache(blockCacheBytes), readahead: newReadaheadCache(), compactions: semaphore.NewWeighted(compactionsPerNode),
-		overlayReserve: reserved / int64(shards), overlayPool: overlayBytes - reserved,
+		blocks: pebble.NewCache(blockCacheBytes), readahead: newReadaheadCache(),
+		compactions: semaphore.NewWeighted(compactionsPerNode), overlayReserve: reserved / int64(shards),
+		overlayPool: overlayBytes - reserved,
 	}
 }
 
@@ -251,7 +253,8 @@ type Stats struct {
 // Stats returns the current statistics. It does no I/O.
 func (s *Store) Stats() Stats {
 	stats := s.blobs.stats()
-	stats.FilterBytes, stats.Flushes, stats.Compactions = s.filterBytes.Load(), s.flushes.Load(), s.scheduler.compactions.Load()
+	stats.FilterBytes, stats.Flushes, stats.Compactions = s.filterBytes.Load(), s.flushes.Load(),
+		s.scheduler.compactions.Load()
 	s.mu.RLock()
 	defer s.mu.RUnlock()
 	stats.OverlayBytes = s.overlayBytes()

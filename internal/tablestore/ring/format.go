@@ -27,7 +27,8 @@ const stateFormat = 4
 
 // A state is stored as these big-endian fields:
 //
-//	u8 format, u64 offset of the checkpoint, u64 end, timeline, data of the checkpoint, u32 CRC-32C of the preceding fields
+//	u8 format, u64 offset of the checkpoint, u64 end, timeline, data of the checkpoint,
+//	u32 CRC-32C of the preceding fields
 const stateHeaderBytes = 1 + 8 + 8
 
 func (s state) encode() []byte {
@@ -46,7 +47,8 @@ func decodeState(data []byte) (state, error) {
 		return state{}, fmt.Errorf("%w: the shard's head is corrupt", ErrLostWrites)
 	}
 	if data[0] != stateFormat {
-		return state{}, fmt.Errorf("unsupported ring format %d (supported: %d): use the release that wrote it", data[0], stateFormat)
+		return state{}, fmt.Errorf("unsupported ring format %d (supported: %d): use the release that wrote it",
+			data[0], stateFormat)
 	}
 	spans, rest, err := timeline.Decode(data[stateHeaderBytes:n])
 	return state{Checkpoint{binary.BigEndian.Uint64(data[1:]), rest}, binary.BigEndian.Uint64(data[1+8:]), spans}, err
@@ -67,7 +69,8 @@ const (
 	offsetAt    = 8
 	headerBytes = 16
 
-	// MaxRecordBytes is the size of the largest record. One slot is left for the header and for incompressible data to grow.
+	// MaxRecordBytes is the size of the largest record. One slot is left for the header and for
+	// incompressible data to grow.
 	MaxRecordBytes = (table.MaxUpdateSlots - 1) * table.SlotBytes
 )
 
@@ -79,7 +82,8 @@ var (
 )
 
 func newCompressor() *zstd.Encoder {
-	e, _ := zstd.NewWriter(nil, zstd.WithEncoderLevel(zstd.SpeedFastest), zstd.WithWindowSize(1<<18), zstd.WithEncoderConcurrency(4),
+	e, _ := zstd.NewWriter(nil, zstd.WithEncoderLevel(zstd.SpeedFastest),
+		zstd.WithWindowSize(1<<18), zstd.WithEncoderConcurrency(4),
 		zstd.WithEncoderCRC(false)) // the record's header has a checksum
 	// The first use creates a channel, which must not belong to a test with virtual time.
 	e.EncodeAll([]byte{0}, nil)

@@ -75,7 +75,9 @@ func Acquire(ctx context.Context, heads table.Heads, shard int, epoch uint64, ow
 	if err != nil {
 		return nil, err
 	}
-	return &Ring{heads: heads, shard: shard, takeover: head.Fence, fence: head.Fence, state: s, checkpoint: s.checkpoint}, nil
+	return &Ring{
+		heads: heads, shard: shard, takeover: head.Fence, fence: head.Fence, state: s, checkpoint: s.checkpoint,
+	}, nil
 }
 
 // ReadCheckpoint returns the latest checkpoint of a shard without taking it over. It retries until ctx is done.
@@ -84,7 +86,8 @@ func ReadCheckpoint(ctx context.Context, heads table.Heads, shard int) (Checkpoi
 	return s.checkpoint, err
 }
 
-// Verify checks the unflushed records of a shard, without a takeover. If one is damaged, the error matches ErrBadRecord.
+// Verify checks the unflushed records of a shard, without a takeover. If one is damaged, the error
+// matches ErrBadRecord.
 func Verify(ctx context.Context, heads table.Heads, shard int) error {
 	return retry(ctx, func() error {
 		before, err := readState(ctx, heads, shard)
@@ -192,8 +195,8 @@ func (r *Ring) Confirm(ctx context.Context) error {
 	})
 }
 
-// ConfirmTakeover returns nil if no other takeover had succeeded when the call began. It retries until ctx is done. Unlike
-// Confirm, it may run concurrently with the other methods.
+// ConfirmTakeover returns nil if no other takeover had succeeded when the call began. It retries
+// until ctx is done. Unlike Confirm, it may run concurrently with the other methods.
 func (r *Ring) ConfirmTakeover(ctx context.Context) error {
 	return retry(ctx, func() error {
 		head, err := r.heads.ReadHeadSerial(ctx, r.shard)
@@ -215,8 +218,9 @@ func (r *Ring) expectFence(ctx context.Context, want table.Fence) error {
 	case head.Fence == r.fence:
 		return errors.New("the database rejected a CAS whose condition holds")
 	}
-	return backoff.Permanent(fmt.Errorf("%w: the head has epoch %d and version %d, after epoch %d and version %d were acknowledged",
-		ErrLostWrites, head.Epoch, head.Version, r.fence.Epoch, r.fence.Version))
+	return backoff.Permanent(
+		fmt.Errorf("%w: the head has epoch %d and version %d, after epoch %d and version %d were acknowledged",
+			ErrLostWrites, head.Epoch, head.Version, r.fence.Epoch, r.fence.Version))
 }
 
 // retry calls attempt until it succeeds, it fails permanently or ctx is done. It returns the last attempt's error,
@@ -237,8 +241,8 @@ const slotsPerRead = 128
 
 // Replay calls visit for each record that has not been flushed, in order, with the offset after the record.
 //
-// Replay fails with ErrBadRecord if a slot does not hold the expected record. That happens if a later owner has reused the slot
-// while this node was paused.
+// Replay fails with ErrBadRecord if a slot does not hold the expected record. That happens if a
+// later owner has reused the slot while this node was paused.
 func (r *Ring) Replay(ctx context.Context, visit func(record []byte, end uint64) error) error {
 	decoder := recordDecoder{start: r.state.checkpoint.Offset}
 	for offset, end := r.state.checkpoint.Offset, r.state.end; offset < end; {

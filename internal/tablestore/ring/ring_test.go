@@ -276,7 +276,9 @@ func TestReplayDetectsReusedSlots(t *testing.T) {
 			}
 			if size > 1 {
 				head := f.head()
-				f.connect().Update(f.Context(), 0, head.Fence, table.Update{State: head.State, Slots: []table.Slot{{Data: original[0]}}})
+				f.connect().Update(f.Context(), 0, head.Fence, table.Update{
+					State: head.State, Slots: []table.Slot{{Data: original[0]}},
+				})
 			}
 			if records, err := f.replay(paused); err == nil {
 				f.Errorf("records of %d bytes: got %.20q, want an error", size, records)

@@ -94,7 +94,8 @@ func expectNoOrphans(t *testing.T, db *tabletest.Memory, s *Shard) {
 	}
 }
 
-// TestFailureAtEveryStep lets an owner inherit blobs, flush, compact and delete, and cuts it off at each of its writes in turn.
+// TestFailureAtEveryStep lets an owner inherit blobs, flush, compact and delete, and cuts it off at
+// each of its writes in turn.
 func TestFailureAtEveryStep(t *testing.T) {
 	for _, fault := range []string{"lost request", "lost reply", "late request", "pause"} {
 		t.Run(fault, func(t *testing.T) {
@@ -271,7 +272,8 @@ func TestDamagedBlobStopsTheShard(t *testing.T) {
 							f.db.SetBlob(id, damage(bytes.Clone(data), rand.New(rand.NewPCG(seed, 0))))
 						}
 					}
-					if err := f.readUntilStopped(); !errors.Is(err, ErrLostWrites) || !strings.Contains(err.Error(), damaged.String()) {
+					err := f.readUntilStopped()
+					if !errors.Is(err, ErrLostWrites) || !strings.Contains(err.Error(), damaged.String()) {
 						f.Errorf("got %v, want lost writes in blob %s", err, damaged)
 					}
 				})
@@ -280,7 +282,8 @@ func TestDamagedBlobStopsTheShard(t *testing.T) {
 	}
 }
 
-// The shard stops shortly after a failed read, which usually hides the read's result. So this test calls the storage directly.
+// The shard stops shortly after a failed read, which usually hides the read's result. So this test
+// calls the storage directly.
 func TestUnreadableKeyIsNotAbsent(t *testing.T) {
 	run(t, func(f *fixture) {
 		o := f.acquire()
@@ -374,7 +377,8 @@ func TestSnapshotOutlivesCompactions(t *testing.T) {
 			f.expectError(o.KeepSnapshot(f.Context(), root), nil)
 		}
 		report, tables := verifyRoot(f.T, f.db, root)
-		if sum, kept := report.Tenants[0].Sum.Floor(), o.Stats().Storage.ObsoleteBlobs; sum != 1 || int(kept) != len(tables)+1 {
+		sum, kept := report.Tenants[0].Sum.Floor(), o.Stats().Storage.ObsoleteBlobs
+		if sum != 1 || int(kept) != len(tables)+1 {
 			f.Errorf("got the sum %d and %d obsolete blobs, want 1 and %d", sum, kept, len(tables)+1)
 		}
 		f.expectError(f.acquire().KeepSnapshot(f.Context(), root), lsm.ErrNotPinned)
@@ -382,7 +386,8 @@ func TestSnapshotOutlivesCompactions(t *testing.T) {
 	})
 }
 
-// A deletion that is too small to be worth a compaction leaves the database within a day, even if owners change more often.
+// A deletion that is too small to be worth a compaction leaves the database within a day, even if
+// owners change more often.
 func TestSmallDeletionIsPurged(t *testing.T) {
 	run(t, func(f *fixture) {
 		o := f.acquire()

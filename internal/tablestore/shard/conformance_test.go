@@ -23,7 +23,9 @@ func TestConformance(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			storetest.Run(t, func(t *testing.T, cfg storetest.Config) *storetest.Subject {
 				db := tabletest.NewMemory(table.Layout{Shards: 1})
-				return newSubject(t, cfg, Config{Table: db.Connect(nil), CacheBytes: bytes, Resources: newResources(t, max(bytes, 8<<10))})
+				return newSubject(t, cfg, Config{
+					Table: db.Connect(nil), CacheBytes: bytes, Resources: newResources(t, max(bytes, 8<<10)),
+				})
 			})
 		})
 	}
@@ -116,10 +118,13 @@ type localStore struct {
 }
 
 func encodeBatch(incarnation [16]byte, sequence uint64, b *store.Batch) []byte {
-	return ledger.AppendEntry(nil, &ledger.Entry{Type: ledger.EntryBatch, Incarnation: incarnation, Sequence: sequence, Batch: b})
+	return ledger.AppendEntry(nil,
+		&ledger.Entry{Type: ledger.EntryBatch, Incarnation: incarnation, Sequence: sequence, Batch: b})
 }
 
-func (s *localStore) apply(incarnation [16]byte, sequence uint64, b *store.Batch) (status store.ApplyStatus, err error) {
+func (s *localStore) apply(
+	incarnation [16]byte, sequence uint64, b *store.Batch,
+) (status store.ApplyStatus, err error) {
 	if slices.ContainsFunc(b.Records, func(r store.Record) bool { return r.Op.Kind == store.OpQuota }) {
 		before := s.Stats().Ledger.ApplyCacheMisses
 		defer func() { s.quotaMisses.Add(s.Stats().Ledger.ApplyCacheMisses - before) }()

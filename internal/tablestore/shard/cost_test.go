@@ -221,7 +221,9 @@ func TestCostOfSmallDeletion(t *testing.T) {
 		// The first lookup also reads the Bloom filters.
 		const filterBytesPerName = 2
 		f.expectCost(o, cost{calls: smallCost.calls, bytes: smallCost.bytes + manyNames()*filterBytesPerName}, func() {
-			f.writeMany(o, 3, func(i int) store.Op { return store.Op{Kind: store.OpDelete, Tenant: "t", Name: hashedAdd(i).Name} })
+			f.writeMany(o, 3, func(i int) store.Op {
+				return store.Op{Kind: store.OpDelete, Tenant: "t", Name: hashedAdd(i).Name}
+			})
 			time.Sleep(30 * time.Minute)
 		})
 		f.expectValue(o, hashedAdd(0).Name, 0)

@@ -148,8 +148,9 @@ func (s *simulation) steal() {
 	for ; !s.done.Load(); s.sleep(10 * time.Second) {
 		head, _ := s.db.Connect(nil).ReadHead(s.Context(), 0)
 		o, err := Acquire(s.Context(), Config{
-			Table: s.db.Connect(s.intercept), Owner: []byte("owner"), Now: skewedClock(time.Duration(s.intn(20)-10) * time.Second),
-			CacheBytes: 1 << s.intn(20), Resources: newResources(s, 1<<(12+s.intn(10))),
+			Table: s.db.Connect(s.intercept), Owner: []byte("owner"),
+			Now: skewedClock(time.Duration(s.intn(20)-10) * time.Second), CacheBytes: 1 << s.intn(20),
+			Resources: newResources(s, 1<<(12+s.intn(10))),
 		}, head.Epoch)
 		s.expectNoLoss(err)
 		if err == nil {
@@ -304,8 +305,12 @@ func (s *simulation) read(o *Shard) {
 
 // check applies the batches to the model in the order of their revisions, and compares all results.
 func (s *simulation) check() {
-	slices.SortFunc(s.batches, func(a, b *store.Batch) int { return cmp.Compare(a.Results[0].Revision, b.Results[0].Revision) })
-	m := model.New(model.Settings{RetentionMs: limit.RequestIDRetention.Milliseconds(), MaxClockSkewMs: limit.MaxClockSkew.Milliseconds()})
+	slices.SortFunc(s.batches, func(a, b *store.Batch) int {
+		return cmp.Compare(a.Results[0].Revision, b.Results[0].Revision)
+	})
+	m := model.New(model.Settings{
+		RetentionMs: limit.RequestIDRetention.Milliseconds(), MaxClockSkewMs: limit.MaxClockSkew.Milliseconds(),
+	})
 	m.Begin(0, "all", testIncarnation)
 	matchReads := func() {
 		s.reads = slices.DeleteFunc(s.reads, func(r observation) bool {

@@ -195,7 +195,9 @@ func (s *Shard) Apply(ctx context.Context, entry []byte) (store.ApplyStatus, []s
 
 // read calls do, which reads the ledger, and then waits until the state that it saw is known to be committed and
 // current. The read is therefore linearizable.
-func read[T any](ctx context.Context, s *Shard, do func(ctx context.Context, now int64) (T, error)) (zero T, err error) {
+func read[T any](
+	ctx context.Context, s *Shard, do func(ctx context.Context, now int64) (T, error),
+) (zero T, err error) {
 	now, err := s.cfg.Now()
 	if err != nil {
 		return zero, err
@@ -232,7 +234,9 @@ func (s *Shard) Read(ctx context.Context, ops []store.Op, results []store.Result
 
 // List is store.Reader.List for this shard.
 func (s *Shard) List(ctx context.Context, req store.ListRequest) (store.ListPage, error) {
-	return read(ctx, s, func(ctx context.Context, now int64) (store.ListPage, error) { return s.ledger.List(ctx, now, req) })
+	return read(ctx, s, func(ctx context.Context, now int64) (store.ListPage, error) {
+		return s.ledger.List(ctx, now, req)
+	})
 }
 
 // Size is store.Reader.Size for this shard.
@@ -255,8 +259,9 @@ func (s *Shard) Snapshot(ctx context.Context) (lsm.Root, error) {
 	return read(ctx, s, func(ctx context.Context, _ int64) (lsm.Root, error) { return s.storage.Snapshot(ctx) })
 }
 
-// KeepSnapshot restarts the lsm.PinDuration of a snapshot. Success proves that no owner had deleted any of its blobs when
-// the call began. The error is lsm.ErrNotPinned if the snapshot has expired or belongs to an earlier owner.
+// KeepSnapshot restarts the lsm.PinDuration of a snapshot. Success proves that no owner had deleted
+// any of its blobs when the call began. The error is lsm.ErrNotPinned if the snapshot has expired
+// or belongs to an earlier owner.
 func (s *Shard) KeepSnapshot(ctx context.Context, root lsm.Root) error {
 	if err := s.storage.KeepSnapshot(root); err != nil {
 		return err

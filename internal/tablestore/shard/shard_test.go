@@ -255,7 +255,8 @@ func TestRejectionsHaveNoEffect(t *testing.T) {
 			large = append(large, add(fmt.Sprintf("%0*d", quipu.MaxNameBytes, i), 1))
 		}
 		for _, invalid := range [][]byte{
-			nil, encodeBatch(testIncarnation, f.sequence, batchOf(large...)), ledger.AppendEntry(nil, &ledger.Entry{Type: ledger.EntryNewCluster}),
+			nil, encodeBatch(testIncarnation, f.sequence, batchOf(large...)),
+			ledger.AppendEntry(nil, &ledger.Entry{Type: ledger.EntryNewCluster}),
 		} {
 			f.expectError(<-f.startApply(o, invalid), ErrNotApplied)
 		}
@@ -359,7 +360,8 @@ func TestRepliesFitInACommit(t *testing.T) {
 		for _, op := range []store.Op{call, withoutID} {
 			calls := slices.Repeat([]store.Op{op}, MaxBatchBytes/store.MaxEncodedOpSize(&op))
 			for _, r := range f.expectStatus(o, f.entry(calls...), store.Applied) {
-				if r.Code != quipu.CodeOK && r.Outcome() != quipu.NotApplied || r.Code == quipu.CodeOK && len(r.Reply) != limit.StoredReplyBytes {
+				if r.Code != quipu.CodeOK && r.Outcome() != quipu.NotApplied ||
+					r.Code == quipu.CodeOK && len(r.Reply) != limit.StoredReplyBytes {
 					f.Fatalf("got %v with a reply of %d bytes", r.Code, len(r.Reply))
 				}
 				if r.Code == quipu.CodeOK && !r.Replayed {
@@ -533,7 +535,9 @@ func TestIncarnationsAreForgotten(t *testing.T) {
 			f.expectError(o.Begin(f.Context(), fmt.Sprint(i), [16]byte{2, byte(i), byte(i >> 8)}), nil)
 		}
 		incarnations := o.ledger.Incarnations()
-		hasNewest := slices.ContainsFunc(incarnations, func(inc ledger.Incarnation) bool { return inc.Node == fmt.Sprint(2*maxIncarnations-1) })
+		hasNewest := slices.ContainsFunc(incarnations, func(inc ledger.Incarnation) bool {
+			return inc.Node == fmt.Sprint(2*maxIncarnations-1)
+		})
 		if len(incarnations) != maxIncarnations || !hasNewest {
 			f.Errorf("got %d incarnations, newest included: %v; want %d, true", len(incarnations), hasNewest, maxIncarnations)
 		}
@@ -619,7 +623,8 @@ func TestSettingsSurviveTakeover(t *testing.T) {
 		f.cfg.RequestIDRetention, f.cfg.Version = 0, 0
 		l := f.acquire().ledger
 		if l.Settings().RetentionMs != time.Hour.Milliseconds() || l.Version() != ledger.MaxVersion {
-			f.Errorf("got %+v and version %d, want a retention of 1h and version %d", l.Settings(), l.Version(), ledger.MaxVersion)
+			f.Errorf("got %+v and version %d, want a retention of 1h and version %d",
+				l.Settings(), l.Version(), ledger.MaxVersion)
 		}
 	})
 }

@@ -82,8 +82,8 @@ func TestTakeoverNeedsNoCompaction(t *testing.T) {
 	})
 }
 
-// abandonScans starts n scans of the names from fixture.fill, and cancels them while they read the database. Their reads
-// continue until finish is called. o must be a new owner.
+// abandonScans starts n scans of the names from fixture.fill, and cancels them while they read the
+// database. Their reads continue until finish is called. o must be a new owner.
 func (f *fixture) abandonScans(o *owner, n int) (finish func()) {
 	var started atomic.Bool
 	finished := make(chan struct{})

@@ -26,7 +26,8 @@ type storage struct {
 func openStorage(ctx context.Context, cfg *Config, log *ring.Ring, q *queue) (s *storage, err error) {
 	s = &storage{ring: log}
 	s.Store, err = lsm.Open(ctx, lsm.Config{
-		Blobs: cfg.Table, Resources: cfg.Resources, Shard: cfg.Shard, Fence: log.Takeover(), Checkpoint: log.Checkpoint(), Logger: cfg.Logger,
+		Blobs: cfg.Table, Resources: cfg.Resources, Shard: cfg.Shard, Fence: log.Takeover(),
+		Checkpoint: log.Checkpoint(), Logger: cfg.Logger,
 		Commit: func(ctx context.Context, c ring.Checkpoint) error {
 			s.checkpoint.Store(&c)
 			return q.barrier(ctx)
@@ -71,8 +72,9 @@ func (s *storage) takeCheckpoint() bool {
 	return c != nil
 }
 
-// classifyFailure returns an error that matches ErrLostWrites if err shows that the database has lost data. A former owner
-// also finds data missing, because its successor deletes blobs and reuses slots, so the ownership is confirmed first.
+// classifyFailure returns an error that matches ErrLostWrites if err shows that the database has
+// lost data. A former owner also finds data missing, because its successor deletes blobs and reuses
+// slots, so the ownership is confirmed first.
 func classifyFailure(ctx context.Context, log *ring.Ring, err error) error {
 	if !errors.Is(err, lsm.ErrCorrupt) && !errors.Is(err, ring.ErrBadRecord) {
 		return err

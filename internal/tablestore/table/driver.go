@@ -52,7 +52,8 @@ func (l Layout) Match(stored Layout) error {
 
 // CheckSchemaVersion returns a Finding if the stored version is not the supported one. kind is "keyspace" or "table".
 func CheckSchemaVersion(kind, name string, stored, supported int) error {
-	problem := fmt.Sprintf("%s %s has schema version %d, but this version of Quipu supports %d", kind, name, stored, supported)
+	problem := fmt.Sprintf("%s %s has schema version %d, but this version of Quipu supports %d",
+		kind, name, stored, supported)
 	switch {
 	case stored > supported:
 		return Finding{Problem: problem, Remedy: "upgrade Quipu"}
@@ -63,8 +64,8 @@ func CheckSchemaVersion(kind, name string, stored, supported int) error {
 	return nil
 }
 
-// CheckLocation returns a Finding unless the data is at the location that it has stored. A copy has the cluster ID of its
-// original, so nodes would otherwise serve its older counts, or divide their writes between the two.
+// CheckLocation returns a Finding unless the data is at the location that it has stored. A copy has the cluster
+// ID of its original, so nodes would otherwise serve its older counts, or divide their writes between the two.
 func CheckLocation(stored, actual string) error {
 	if stored == actual {
 		return nil

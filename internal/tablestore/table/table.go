@@ -147,7 +147,8 @@ func (id BlobID) String() string {
 	return fmt.Sprintf("%d-%d-%x-%d", id.Shard, id.Epoch, id.Token, id.Number)
 }
 
-// Heartbeats stores the latest heartbeat of each process. A successful write is visible to every read that starts later.
+// Heartbeats stores the latest heartbeat of each process. A successful write is visible to every
+// read that starts later.
 type Heartbeats interface {
 	// PutHeartbeat stores h, unless its process has a heartbeat with a later timestamp.
 	PutHeartbeat(ctx context.Context, h Heartbeat) error

@@ -22,7 +22,9 @@ var (
 // heading.
 func TestLinks(t *testing.T) {
 	t.Chdir(repo.Path(t, "."))
-	patterns := []string{"*.md", "docs/*.md", "docs/*/*.md", "clients/*/README.md", "deploy/*/README.md", "examples/README.md"}
+	patterns := []string{
+		"*.md", "docs/*.md", "docs/*/*.md", "clients/*/README.md", "deploy/*/README.md", "examples/README.md",
+	}
 	for _, pattern := range patterns {
 		pages, err := filepath.Glob(pattern)
 		if err != nil || len(pages) == 0 {

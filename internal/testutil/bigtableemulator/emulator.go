@@ -30,7 +30,8 @@ type Server struct {
 // Start listens on address; port 0 selects a free port.
 func Start(address string) (*Server, error) {
 	s := &Server{parents: make(map[string]bool)}
-	server, err := bttest.NewServer(address, grpc.UnaryInterceptor(s.call), grpc.StreamInterceptor(s.stream), grpc.MaxRecvMsgSize(1<<28))
+	server, err := bttest.NewServer(address, grpc.UnaryInterceptor(s.call),
+		grpc.StreamInterceptor(s.stream), grpc.MaxRecvMsgSize(1<<28))
 	if err != nil {
 		return nil, fmt.Errorf("start the Bigtable emulator: %w", err)
 	}
@@ -41,7 +42,9 @@ func Start(address string) (*Server, error) {
 // Close stops the server and discards its data.
 func (s *Server) Close() { s.server.Close() }
 
-func (s *Server) call(ctx context.Context, request any, _ *grpc.UnaryServerInfo, handle grpc.UnaryHandler) (any, error) {
+func (s *Server) call(
+	ctx context.Context, request any, _ *grpc.UnaryServerInfo, handle grpc.UnaryHandler,
+) (any, error) {
 	s.rows.Lock()
 	defer s.rows.Unlock()
 	response, err := handle(ctx, request)
@@ -53,7 +56,9 @@ func (s *Server) call(ctx context.Context, request any, _ *grpc.UnaryServerInfo,
 	return response, err
 }
 
-func (s *Server) stream(service any, stream grpc.ServerStream, info *grpc.StreamServerInfo, handle grpc.StreamHandler) error {
+func (s *Server) stream(
+	service any, stream grpc.ServerStream, info *grpc.StreamServerInfo, handle grpc.StreamHandler,
+) error {
 	wrapper := &lockedStream{ServerStream: stream, lock: &s.rows}
 	if strings.HasSuffix(info.FullMethod, "/ReadRows") || strings.HasSuffix(info.FullMethod, "/SampleRowKeys") {
 		wrapper.lock = s.rows.RLocker()

@@ -61,7 +61,9 @@ func (s *Server) Save(ctx context.Context, w io.Writer) error {
 	return out.Flush()
 }
 
-func saveRows(ctx context.Context, client bigtablepb.BigtableClient, table string, write func(proto.Message) error) error {
+func saveRows(
+	ctx context.Context, client bigtablepb.BigtableClient, table string, write func(proto.Message) error,
+) error {
 	rows, err := client.ReadRows(ctx, &bigtablepb.ReadRowsRequest{TableName: table})
 	if err != nil {
 		return err

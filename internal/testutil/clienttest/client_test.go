@@ -238,12 +238,14 @@ func TestUnknownWithoutIDs(t *testing.T) {
 func TestRejectionAfterLostResponse(t *testing.T) {
 	h := newAPIHandler(t)
 	var n atomic.Int64
-	c := newClient(t, client.Config{Servers: []string{serve(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if n.Add(1) == 1 {
-			panic(http.ErrAbortHandler)
-		}
-		h.ServeHTTP(w, r)
-	}))}})
+	c := newClient(t, client.Config{
+		Servers: []string{serve(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			if n.Add(1) == 1 {
+				panic(http.ErrAbortHandler)
+			}
+			h.ServeHTTP(w, r)
+		}))},
+	})
 	op := client.Op{Kind: client.KindAdd, Name: "n", Value: quipu.Int(2), Upper: new(quipu.Int(1))}
 	r, err := c.Do(context.Background(), op)
 	if !isUnknownAfter(err, quipu.ErrOutOfBounds) || !errors.Is(r.Err, quipu.ErrUnknown) {
@@ -344,7 +346,9 @@ func TestDuplicateIDs(t *testing.T) {
 		return client.Op{Kind: client.KindAdd, Name: name, Value: quipu.Int(delta), ID: id}
 	}
 	const noID = ""
-	results, err := c.Batch(ctx, []client.Op{add("b", 7, id), add("b", 1, noID), add("b", 7, id), add("b", 1, noID), add("b", 8, id)})
+	results, err := c.Batch(ctx, []client.Op{
+		add("b", 7, id), add("b", 1, noID), add("b", 7, id), add("b", 1, noID), add("b", 8, id),
+	})
 	if !isBatchError(err) || !results[2].Replayed || results[3].Value != quipu.Int(9) ||
 		!errors.Is(results[4].Err, quipu.ErrIDReused) {
 		t.Errorf("batch: got %+v, %v; want a replay, value 9 and id-reused as the last results", results, err)

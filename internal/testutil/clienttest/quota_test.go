@@ -66,14 +66,18 @@ func TestQuotaLostResponse(t *testing.T) {
 
 func TestQuotaDenial(t *testing.T) {
 	ctx, s := t.Context(), newFaultyServer(t)
-	c := newClient(t, client.Config{Servers: s.client.Servers(), OnRetry: func(err error) { t.Errorf("retried after %v", err) }})
-	org, user := quipu.Quota{Name: "org", Step: "day", Limit: quipu.Int(99)}, quipu.Quota{Name: "user", Step: "hour", Limit: quipu.Int(10)}
+	c := newClient(t, client.Config{
+		Servers: s.client.Servers(), OnRetry: func(err error) { t.Errorf("retried after %v", err) },
+	})
+	org, user := quipu.Quota{Name: "org", Step: "day", Limit: quipu.Int(99)},
+		quipu.Quota{Name: "user", Step: "hour", Limit: quipu.Int(10)}
 	_, err := c.Consume(ctx, []quipu.Quota{org, user}, quipu.Int(8), client.WithID("first"))
 	must(t, err)
 	id := s.client.NewID()
 	_, err = c.Consume(ctx, []quipu.Quota{org, user}, quipu.Int(3), client.WithID(id))
 	denial, ok := errors.AsType[*client.QuotaError](err)
-	if !ok || outcome(t, err) != quipu.NotApplied || denial.Status.Name != "user" || denial.Status.Remaining != quipu.Int(2) {
+	if !ok || outcome(t, err) != quipu.NotApplied || denial.Status.Name != "user" ||
+		denial.Status.Remaining != quipu.Int(2) {
 		t.Errorf("got %+v, %v; want a denial by the user's quota with 2 remaining", denial, err)
 	}
 
@@ -118,7 +122,8 @@ func TestQuotaListings(t *testing.T) {
 	}
 	for listed, err := range c.Reservations(ctx, "user/11") {
 		must(t, err)
-		if r, err := c.Reservation(ctx, listed.ID); err != nil || r.Quotas[0].Name != listed.ID || !r.ExpiresAt.Equal(listed.ExpiresAt) {
+		r, err := c.Reservation(ctx, listed.ID)
+		if err != nil || r.Quotas[0].Name != listed.ID || !r.ExpiresAt.Equal(listed.ExpiresAt) {
 			t.Errorf("got %+v, %v for %+v", r, err, listed)
 		}
 		open++

@@ -41,7 +41,8 @@ func TestBatchAcrossShards(t *testing.T) {
 		{true, memstore.LoseResult, quipu.Unknown},
 	} {
 		c, shards := newShardedClient(t, client.Config{NoIDs: test.noIDs})
-		if _, err := c.Atomic(t.Context(), ops); !errors.Is(err, quipu.ErrUnsupported) || !strings.Contains(err.Error(), "one tenant") {
+		if _, err := c.Atomic(t.Context(), ops); !errors.Is(err, quipu.ErrUnsupported) ||
+			!strings.Contains(err.Error(), "one tenant") {
 			t.Errorf("Atomic: got %v, want an error that names the rule", err)
 		}
 		shards.Inject(0, test.fault)

@@ -22,7 +22,8 @@ import (
 	"github.com/quipudb/quipu/internal/limit"
 )
 
-// sharingTest connects a client to the real API within a synctest bubble, so that it can decide which calls share a request.
+// sharingTest connects a client to the real API within a synctest bubble, so that it can decide
+// which calls share a request.
 type sharingTest struct {
 	*testing.T
 	client   *client.Client
@@ -37,7 +38,9 @@ func newSharingTest(t *testing.T, rate int64) *sharingTest {
 	tokens, limits := authtest.New(t), new(limit.Tenants)
 	limits.Set(limit.PerTenant{"t": rate}, nil)
 	s := &sharingTest{T: t, api: newHandler(t, httpapi.Config{Auth: tokens.Guard, Limits: limits}, time.Now)}
-	s.client = newClient(t, client.Config{Tenant: "t", Token: tokens.Secret("write-t"), HTTPClient: &http.Client{Transport: s}})
+	s.client = newClient(t, client.Config{
+		Tenant: "t", Token: tokens.Secret("write-t"), HTTPClient: &http.Client{Transport: s},
+	})
 	return s
 }
 
@@ -153,7 +156,9 @@ func TestSharedCallsAreIndependent(t *testing.T) {
 		"equal events":   {[]call{event("a", 1), event("a", 1), event("a", 2), event("", 4)}, "ok ok conflict ok", 1, 5},
 		"equal consumes": {[]call{consume("a", 1), consume("a", 1), consume("a", 2)}, "ok ok id-reused", 1, 1},
 		"equal reserves": {[]call{reserve("a", 1), reserve("a", 1), reserve("a", 2)}, "ok ok id-reused", 1, 1},
-		"equal settles":  {[]call{reserve("a", 9), settle("a", 1), settle("a", 1), settle("a", 2)}, "ok ok ok reservation-closed", 1, 1},
+		"equal settles": {
+			[]call{reserve("a", 9), settle("a", 1), settle("a", 1), settle("a", 2)}, "ok ok ok reservation-closed", 1, 1,
+		},
 
 		"bad add":        {[]call{add("", 1), add(badID, 2), add("", 4)}, "ok invalid ok", 4, 5},
 		"bad event":      {[]call{event("", 1), event(badID, 2), event("", 4)}, "ok invalid ok", 4, 5},

@@ -40,7 +40,9 @@ func TestTokenAndTLS(t *testing.T) {
 		api.ServeHTTP(w, r)
 	}))
 	// Without a request ID, the client moves on only if it knows that nothing was sent.
-	c := newClient(t, client.Config{Servers: []string{impostor, trusted}, Token: secret, TLS: ca.ClientConfig(), NoIDs: true})
+	c := newClient(t, client.Config{
+		Servers: []string{impostor, trusted}, Token: secret, TLS: ca.ClientConfig(), NoIDs: true,
+	})
 	if v, err := c.Add(t.Context(), "hits", 1); v != 1 || err != nil {
 		t.Errorf("Add: got %d, %v; want 1", v, err)
 	}

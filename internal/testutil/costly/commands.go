@@ -75,8 +75,8 @@ func manyArgs(head, tail string) Case {
 	return repeated(head, tail, (limit.CommandArgs-len(strings.Fields(head)))/len(strings.Fields(tail)))
 }
 
-// fullEntry repeats tail until the write fills a log entry, or reaches the limit of arguments. size is the number of bytes
-// that each repetition takes in the entry.
+// fullEntry repeats tail until the write fills a log entry, or reaches the limit of arguments. size
+// is the number of bytes that each repetition takes in the entry.
 func fullEntry(head, tail string, size int) Case {
 	return repeated(head, tail, min(entryBytes/size, (limit.CommandArgs-2)/len(strings.Fields(tail))))
 }
@@ -96,7 +96,9 @@ func transaction(template string) Case {
 
 // pipeline repeats a command that a transaction cannot queue.
 func pipeline(template string) Case {
-	return commands(strings.Fields(template)[0], func() [][]string { return slices.Repeat([][]string{strings.Fields(template)}, 1000) })
+	return commands(strings.Fields(template)[0], func() [][]string {
+		return slices.Repeat([][]string{strings.Fields(template)}, 1000)
+	})
 }
 
 // renames renames one counter back and forth in a transaction that fills a log entry.
@@ -127,12 +129,13 @@ func scripts(name string) Case {
 	})
 }
 
-// shrinkingTransactions ends each transaction with large replies, at positions that no later transaction reaches. A result
-// slice that is truncated instead of zeroed keeps all of these replies.
+// shrinkingTransactions ends each transaction with large replies, at positions that no later
+// transaction reaches. A result slice that is truncated instead of zeroed keeps all of these replies.
 func shrinkingTransactions() (list [][]string) {
 	const transactions, replies = 32, 12
 	for i := range transactions {
-		list = append(list, []string{"multi"}, append([]string{"exists"}, slices.Repeat([]string{"k"}, 100+replies*(transactions-i))...))
+		list = append(list, []string{"multi"},
+			append([]string{"exists"}, slices.Repeat([]string{"k"}, 100+replies*(transactions-i))...))
 		list = append(list, slices.Repeat([][]string{{"eval_ro", "return string.rep('x', 250000)", "0"}}, replies)...)
 		list = append(list, []string{"exec"}, []string{"dbsize"}) // DBSIZE ends the burst
 	}

@@ -62,7 +62,8 @@ func Populate(n Node) error {
 	var commands [][]string
 	for i := range listed {
 		name := longName(i)
-		commands = append(commands, []string{"SET", name, "1"}, []string{"SADD", "listed", name}, []string{"HSET", "fields", name, "1"})
+		commands = append(commands, []string{"SET", name, "1"}, []string{"SADD", "listed", name},
+			[]string{"HSET", "fields", name, "1"})
 	}
 	if err := sendCommands(commands, "")(n); err != nil {
 		return err

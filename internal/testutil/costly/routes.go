@@ -63,7 +63,8 @@ func events() []byte {
 // quotas returns the body of a request for the most quotas. Each group has other quotas.
 func quotas(group int) string {
 	return string(list(`{"quotas":[`, "]}", limit.QuotasPerRequest, func(i int) string {
-		return fmt.Sprintf(`{"name":%q,"step":"month","limit":1e15}`, pad("", group*limit.QuotasPerRequest+i, limit.QuotaNameBytes))
+		return fmt.Sprintf(`{"name":%q,"step":"month","limit":1e15}`,
+			pad("", group*limit.QuotasPerRequest+i, limit.QuotaNameBytes))
 	}))
 }
 
@@ -82,7 +83,8 @@ func exportJSON(attributes string, series int) []byte {
 	head := `{"resourceMetrics":[{"resource":{"attributes":[` + attributes + `]},"scopeMetrics":[{"metrics":[` +
 		`{"name":"exported","sum":{"aggregationTemporality":2,"isMonotonic":true,"dataPoints":[`
 	return list(head, "]}}]}]}]}", series, func(i int) string {
-		const point = `{"attributes":[{"key":"k","value":{"intValue":%d}}],"startTimeUnixNano":%d,"timeUnixNano":%d,"asInt":1}`
+		const point = `{"attributes":[{"key":"k","value":{"intValue":%d}}],"startTimeUnixNano":%d,` +
+			`"timeUnixNano":%d,"asInt":1}`
 		return fmt.Sprintf(point, i, now-1, now)
 	})
 }
@@ -127,7 +129,9 @@ func routeCases() []Case {
 		get("getCounter", tenantPath+"/counters/"+longName(0)), get("listCounters", tenantPath+"/counters"+page),
 
 		write("addItem", "PUT", set+"/items/"+name, "{}"), write("removeItem", "DELETE", set+"/items/"+name, "{}"),
-		post("addItems", tenantPath+"/sets/items/items", `{"items":[`, "]}", func(i int) string { return `"` + pad("", i, mediumBytes) + `"` }),
+		post("addItems", tenantPath+"/sets/items/items", `{"items":[`, "]}", func(i int) string {
+			return `"` + pad("", i, mediumBytes) + `"`
+		}),
 		write("deleteSet", "DELETE", set, "{}"), get("hasItem", tenantPath+"/sets/listed/items/"+longName(0)),
 		get("countItems", tenantPath+"/sets/listed/count"), get("listSets", tenantPath+"/sets"+page),
 		get("listItems", tenantPath+"/sets/listed/items"+page), get("countTenantItems", "/items/"+Tenant+"/count"),
@@ -136,7 +140,8 @@ func routeCases() []Case {
 			return fmt.Sprintf(`{"id":%q,"tenant":%q,"unknown":[%s[]]}`, pad("", i, mediumBytes), Tenant, skipped)
 		}),
 
-		write("addToField", "POST", hash+"/fields/"+name+"/add", "{}"), write("setField", "PUT", hash+"/fields/"+name, `{"value":1}`),
+		write("addToField", "POST", hash+"/fields/"+name+"/add", "{}"),
+		write("setField", "PUT", hash+"/fields/"+name, `{"value":1}`),
 		write("removeField", "DELETE", hash+"/fields/"+name, "{}"), write("deleteHash", "DELETE", hash, "{}"),
 		get("getField", tenantPath+"/hashes/fields/fields/"+longName(0)), get("listHashes", tenantPath+"/hashes"+page),
 		get("listFields", tenantPath+"/hashes/fields/fields"+page),
@@ -153,8 +158,10 @@ func routeCases() []Case {
 		get("getUsage", tenantPath+"/usage?name=calls&by=*&step=hour"), get("listUsageNames", tenantPath+"/usage/names"+page),
 		write("closeUsage", "PUT", tenantPath+"/usage/closed", `{"before":"2020-01-01"}`),
 		route("eraseSubject", "DELETE", tenantPath+"/subjects/"+name[:limit.SubjectBytes], http.StatusOK, noBody),
-		get("getTimeZone", tenantPath+"/time-zone"), write("setTimeZone", "PUT", tenantPath+"/time-zone", `{"timeZone":"UTC"}`),
-		write("consume", "POST", tenantPath+"/consume", quotas(0)), write("reserve", "PUT", reservationPath(listed), quotas(0)),
+		get("getTimeZone", tenantPath+"/time-zone"),
+		write("setTimeZone", "PUT", tenantPath+"/time-zone", `{"timeZone":"UTC"}`),
+		write("consume", "POST", tenantPath+"/consume", quotas(0)),
+		write("reserve", "PUT", reservationPath(listed), quotas(0)),
 		write("settle", "POST", reservationPath(0)+"/settle", `{"amount":1}`), get("getReservation", reservationPath(1)),
 		route("quotaBatch", "POST", tenantPath+"/quota-batch", http.StatusOK, quotaBatch),
 		write("setQuotaUsage", "PUT", tenantPath+"/quotas/"+pad("", 0, limit.QuotaNameBytes)+"?step=month", `{"used":1}`),
@@ -168,7 +175,8 @@ func routeCases() []Case {
 		get("listNodes", "/v1/nodes"), get("getClock", "/v1/clock"), get("backup", "/v1/backup"),
 		get("status", "/v1/status"), get("getToken", "/v1/token"),
 		get("health", "/health"), get("livez", "/livez"), get("readyz", "/readyz"), get("openapi", "/openapi.json"),
-		get("metrics", "/metrics"), get("dashboard", "/"), get("pprofIndex", "/debug/pprof/"), get("pprof", "/debug/pprof/heap"),
+		get("metrics", "/metrics"), get("dashboard", "/"), get("pprofIndex", "/debug/pprof/"),
+		get("pprof", "/debug/pprof/heap"),
 		route("resetClock", "POST", "/v1/clock/reset", http.StatusOK, noBody),
 		route("recordBackup", "POST", "/v1/backup/verified", http.StatusOK, noBody),
 

@@ -49,7 +49,9 @@ func Start(server string, fault func(statements []string) Fault) (*Proxy, error)
 	if err != nil {
 		return nil, err
 	}
-	p := &Proxy{server: server, listener: listener, fault: fault, conns: make(map[net.Conn]bool), prepared: make(map[string]string)}
+	p := &Proxy{
+		server: server, listener: listener, fault: fault, conns: make(map[net.Conn]bool), prepared: make(map[string]string),
+	}
 	p.wg.Go(p.accept)
 	return p, nil
 }
@@ -104,7 +106,9 @@ func (p *Proxy) accept() {
 				return
 			}
 			defer p.untrack(server)
-			c := &conn{proxy: p, client: client, server: server, lost: make(map[uint16]string), preparing: make(map[uint16]string)}
+			c := &conn{
+				proxy: p, client: client, server: server, lost: make(map[uint16]string), preparing: make(map[uint16]string),
+			}
 			p.wg.Go(func() {
 				defer client.Close()
 				c.forwardResponses()
@@ -355,12 +359,14 @@ func startup() message {
 }
 
 func protocolError(m message, text string) message {
-	return newMessage(m.version()|0x80, m.stream(), opError, appendString(binary.BigEndian.AppendUint32(nil, codeProtocol), text))
+	return newMessage(m.version()|0x80, m.stream(), opError,
+		appendString(binary.BigEndian.AppendUint32(nil, codeProtocol), text))
 }
 
 // rejectVersion returns the response of a server that is older than the client.
 func rejectVersion(m message) message {
-	return protocolError(m, fmt.Sprintf("Invalid or unsupported protocol version (%d); supported versions are (3/v3, 4/v4)", m.version()))
+	return protocolError(m,
+		fmt.Sprintf("Invalid or unsupported protocol version (%d); supported versions are (3/v3, 4/v4)", m.version()))
 }
 
 func writeTimeout(stream uint16, writeType string) message {

@@ -16,7 +16,8 @@ func FuzzStatements(f *testing.F) {
 	batch = append(appendString(append(batch, 1), "id"), 0, 0)
 	f.Add(byte(opBatch), batch)
 	p := &Proxy{prepared: map[string]string{"id": "UPDATE b"}}
-	if got, err := p.statements(newMessage(4, 7, opBatch, batch)); err != nil || !slices.Equal(got, []string{"UPDATE a", "UPDATE b"}) {
+	got, err := p.statements(newMessage(4, 7, opBatch, batch))
+	if err != nil || !slices.Equal(got, []string{"UPDATE a", "UPDATE b"}) {
 		f.Fatalf("%q, %v", got, err)
 	}
 	f.Fuzz(func(t *testing.T, opcode byte, body []byte) {

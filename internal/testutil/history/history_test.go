@@ -74,7 +74,10 @@ func TestCheck(t *testing.T) {
 		{"sequential adds", []event{{1, 2, inc, returns(1)}, {3, 4, inc, returns(2)}, {5, 6, read, returns(2)}}, true},
 		{"concurrent adds", []event{{1, 4, inc, returns(2)}, {2, 3, inc, returns(1)}, {5, 6, read, returns(2)}}, true},
 		{"lost add seen by the next add", []event{{1, 2, inc, returns(1)}, {3, 4, inc, returns(1)}}, false},
-		{"lost add seen by a read", []event{{1, 2, inc, returns(1)}, {3, 4, inc, returns(2)}, {5, 6, read, returns(1)}}, false},
+		{
+			"lost add seen by a read",
+			[]event{{1, 2, inc, returns(1)}, {3, 4, inc, returns(2)}, {5, 6, read, returns(1)}}, false,
+		},
 		{"duplicated add seen in its result", []event{{1, 2, inc, returns(2)}}, false},
 		{"duplicated add seen by a read", []event{{1, 2, inc, returns(1)}, {3, 4, read, returns(2)}}, false},
 		{"concurrent adds return the same value", []event{{1, 4, inc, returns(1)}, {2, 3, inc, returns(1)}}, false},

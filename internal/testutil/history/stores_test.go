@@ -39,8 +39,8 @@ func TestStoresAreLinearizable(t *testing.T) {
 	})
 	t.Run("raft", func(t *testing.T) {
 		s, err := raftstore.Open(raftstore.Config{
-			Dir: "data", NodeName: "n", FS: wal.VFS(vfs.NewMem()), SegmentBytes: 64 << 10, LogBytes: 32 << 10, CacheBytes: 1 << 20,
-			BackgroundBatchOps: 3, MinFreeSpaceBytes: 1,
+			Dir: "data", NodeName: "n", FS: wal.VFS(vfs.NewMem()), SegmentBytes: 64 << 10,
+			LogBytes: 32 << 10, CacheBytes: 1 << 20, BackgroundBatchOps: 3, MinFreeSpaceBytes: 1,
 		})
 		if err != nil {
 			t.Fatal(err)
@@ -97,7 +97,10 @@ func checkLinearizable(t *testing.T, s store.Store) {
 
 // runRandomOp executes and records one random operation.
 func runRandomOp(p *pool.Pool, r *history.Recorder, rng *rand.Rand, round, client int) {
-	op := store.Op{Tenant: quipu.DefaultTenant, Name: fmt.Sprint("sum", round), Kind: store.OpAdd, Value: quipu.Int(int64(1 + rng.IntN(3)))}
+	op := store.Op{
+		Tenant: quipu.DefaultTenant, Name: fmt.Sprint("sum", round), Kind: store.OpAdd,
+		Value: quipu.Int(int64(1 + rng.IntN(3))),
+	}
 	switch n := rng.IntN(20); {
 	case n < 4: // keep the add
 	case n < 6:

@@ -6,8 +6,8 @@ import (
 	"github.com/quipudb/quipu/internal/store"
 )
 
-// Enable makes this process support one more ledger version, and treat adds to the fields of hashes as a feature of that
-// version. No ledger may be in use while Enable or disable runs.
+// Enable makes this process support one more ledger version, and treat adds to the fields of hashes
+// as a feature of that version. No ledger may be in use while Enable or disable runs.
 func Enable() (disable func()) {
 	current, required := ledger.MaxVersion, ledger.RequiredVersion
 	ledger.MaxVersion = current + 1

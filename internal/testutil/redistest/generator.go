@@ -154,7 +154,8 @@ func (g *commandGenerator) next() []string {
 	case 16:
 		return concat([]string{"EXPIREAT", anyKey(), unixTime()}, optional(expireCondition)...)
 	case 17:
-		return concat([]string{"PEXPIREAT", anyKey(), unixTimeMs()}, upTo(func() string { return pick("NX", "XX", "GT", "LT", "bad") }, 2)...)
+		return concat([]string{"PEXPIREAT", anyKey(), unixTimeMs()},
+			upTo(func() string { return pick("NX", "XX", "GT", "LT", "bad") }, 2)...)
 	case 18:
 		return []string{pick("EXPIRETIME", "PEXPIRETIME"), anyKey()}
 	case 19:
@@ -206,9 +207,11 @@ func (g *commandGenerator) next() []string {
 		return withSomeOptions([]string{"SCAN", "0"},
 			"COUNT", fmt.Sprint(1+rng.IntN(5)), "MATCH", pick("*", "s*", "?"), "TYPE", pick("string", "set", "hash"))
 	case 43:
-		return withSomeOptions([]string{"SSCAN", anyKey(), "0"}, "COUNT", fmt.Sprint(1+rng.IntN(5)), "MATCH", pick("*", "a*", "[0-9]"))
+		return withSomeOptions([]string{"SSCAN", anyKey(), "0"}, "COUNT", fmt.Sprint(1+rng.IntN(5)),
+			"MATCH", pick("*", "a*", "[0-9]"))
 	case 44:
-		return concat([]string{"SET", pick("b", "c", "d"), value()}, upTo(func() string { return pick("NX", "XX", "GET", "KEEPTTL") }, 3)...)
+		return concat([]string{"SET", pick("b", "c", "d"), value()},
+			upTo(func() string { return pick("NX", "XX", "GET", "KEEPTTL") }, 3)...)
 	default:
 		return []string{pick("SETEX", "PSETEX"), counter(), pick("0", "-1", "x", "9223372036854775807"), value()}
 	}

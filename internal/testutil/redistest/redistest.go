@@ -172,7 +172,9 @@ var (
 	// timeCommands have replies that depend on the clock.
 	timeCommands = map[string]bool{"TTL": true, "PTTL": true, "EXPIRETIME": true, "PEXPIRETIME": true}
 	// entryLens has the number of elements per entry for the commands that list entries in arbitrary order.
-	entryLens = map[string]int{"KEYS": 1, "SMEMBERS": 1, "HKEYS": 1, "HVALS": 1, "HGETALL": 2, "SCAN": 1, "SSCAN": 1, "HSCAN": 2}
+	entryLens = map[string]int{
+		"KEYS": 1, "SMEMBERS": 1, "HKEYS": 1, "HVALS": 1, "HGETALL": 2, "SCAN": 1, "SSCAN": 1, "HSCAN": 2,
+	}
 )
 
 // Compare empties both servers, sends them the same random commands, and fails the test unless the replies

@@ -10,11 +10,12 @@ import (
 	"testing"
 )
 
-// scriptKeys are the keys that every generated script declares. Commands with misplaced arguments use "1" and "2" as keys.
+// scriptKeys are the keys that every generated script declares. Commands with misplaced arguments
+// use "1" and "2" as keys.
 var scriptKeys = slices.Concat(allKeys, []string{"1", "2"})
 
-// scriptPrelude defines the variables and functions of a generated script. sorted and sign remove the parts of a reply that
-// depend on the server's order of entries and on its clock.
+// scriptPrelude defines the variables and functions of a generated script. sorted and sign remove
+// the parts of a reply that depend on the server's order of entries and on its clock.
 const scriptPrelude = `local out, n, s = {}, 1, 's'
 local function sorted(r)
   if r.err then return r end
@@ -38,8 +39,8 @@ const dumpScript = scriptPrelude + `for i, key in ipairs(KEYS) do
 end
 return out`
 
-// scriptGenerator generates random scripts for which Quipu and Redis should give the same reply. A script never raises an
-// error after a write, because Redis would keep that write.
+// scriptGenerator generates random scripts for which Quipu and Redis should give the same reply. A
+// script never raises an error after a write, because Redis would keep that write.
 type scriptGenerator struct {
 	commandGenerator
 	argv []string // of the script being generated
@@ -78,9 +79,9 @@ func (g *scriptGenerator) argument(word string) string {
 	return fmt.Sprintf("ARGV[%d]", len(g.argv))
 }
 
-// expand returns one of the templates. It replaces N with a number, S with a string, C with a condition, V with any value, R
-// with a command's reply and B with a block, each preceded by $. If depth is 0, it chooses among the first few templates,
-// which must have no such placeholders.
+// expand returns one of the templates. It replaces N with a number, S with a string, C with a
+// condition, V with any value, R with a command's reply and B with a block, each preceded by $. If
+// depth is 0, it chooses among the first few templates, which must have no such placeholders.
 func (g *scriptGenerator) expand(kind byte, depth int) string {
 	if kind == 'R' {
 		return g.call("redis.pcall", "redis.pcall", "try")
@@ -96,8 +97,8 @@ func (g *scriptGenerator) expand(kind byte, depth int) string {
 	return strings.Join(parts, "")
 }
 
-// scriptTemplates is a grammar of Lua. It avoids negative zero, for which the servers differ, and numbers beyond 2^63, whose
-// conversion depends on the processor.
+// scriptTemplates is a grammar of Lua. It avoids negative zero, for which the servers differ, and
+// numbers beyond 2^63, whose conversion depends on the processor.
 var scriptTemplates = map[byte][]string{
 	'N': {
 		"0", "1", "2", "7", "(-3)", "0.5", "(-2.75)", "1e3", "0x10", "n", "#out", "#s", "#KEYS",
@@ -113,13 +114,16 @@ var scriptTemplates = map[byte][]string{
 	},
 	'C': {
 		"true", "false", "(n > 2)",
-		"($N < $N)", "($N >= $N)", "($N == $N)", "($S == $S)", "(not $V)", "($C and $C)", "($C or $C)", "(type($R) == 'table')",
+		"($N < $N)", "($N >= $N)", "($N == $N)", "($S == $S)", "(not $V)", "($C and $C)",
+		"($C or $C)", "(type($R) == 'table')",
 	},
 	'V': {
 		"nil", "true", "false", "{}", "3.99", "-3.99", "{1, 2, nil, 4}", "{x = 1}", "{ok = 'fine'}", "{err = 'MINE failed'}",
-		"{double = 2.5}", "{big_number = '123456789012345678901234567890'}", "{verbatim_string = {format = 'txt', string = 'hi'}}",
+		"{double = 2.5}", "{big_number = '123456789012345678901234567890'}",
+		"{verbatim_string = {format = 'txt', string = 'hi'}}",
 		"$N", "$S", "$C", "$R", "$R", "$R", "{$V, $V}", "{$N, {$S, {$V}}}", "{map = {k = $V}}", "{set = {[$S] = true}}",
-		"redis.status_reply($S)", "redis.error_reply('MINE ' .. $N)", "{pcall(error, $S)}", "select('#', $V, $V)", "{unpack({$N, $S})}",
+		"redis.status_reply($S)", "redis.error_reply('MINE ' .. $N)", "{pcall(error, $S)}",
+		"select('#', $V, $V)", "{unpack({$N, $S})}",
 	},
 	'B': {
 		"n = n + 1", "redis.setresp(3)", "redis.setresp(2)",
@@ -151,13 +155,19 @@ func (g *scriptGenerator) nextCommands() [][]string {
 		return slices.Concat([]string{name, script, strconv.Itoa(len(scriptKeys))}, scriptKeys, g.argv)
 	}
 	if shape == 1 && g.rng.IntN(2) == 0 {
-		return [][]string{{"SCRIPT", "LOAD", source}, {"MULTI"}, {"INCR", "w1"}, run("EVAL", source), run("EVALSHA", sha), {"EXEC"}}
+		return [][]string{
+			{"SCRIPT", "LOAD", source}, {"MULTI"}, {"INCR", "w1"}, run("EVAL", source), run("EVALSHA", sha), {"EXEC"},
+		}
 	}
 	switch g.rng.IntN(12) {
 	case 0:
-		return [][]string{run("EVALSHA", sha), {"SCRIPT", "LOAD", source}, run(g.pick("EVALSHA", "EVALSHA_RO"), strings.ToUpper(sha))}
+		return [][]string{
+			run("EVALSHA", sha), {"SCRIPT", "LOAD", source}, run(g.pick("EVALSHA", "EVALSHA_RO"), strings.ToUpper(sha)),
+		}
 	case 1:
-		return [][]string{run("EVAL_RO", source), {"SCRIPT", "EXISTS", sha, "x"}, {"SCRIPT", "FLUSH"}, {"SCRIPT", "EXISTS", sha}}
+		return [][]string{
+			run("EVAL_RO", source), {"SCRIPT", "EXISTS", sha, "x"}, {"SCRIPT", "FLUSH"}, {"SCRIPT", "EXISTS", sha},
+		}
 	case 2:
 		return [][]string{
 			{g.pick("EVAL", "EVALSHA", "EVAL_RO"), "return #ARGV", g.pick("0", "1", "2", "-1", "x", ""), "a"},

@@ -17,7 +17,10 @@ import (
 // saw an outdated value is not linearizable.
 func (s *Sim) exerciseCalls(client int, next func()) {
 	const requests = 2
-	add := store.Op{Kind: store.OpAdd, Tenant: quipu.DefaultTenant, Name: fmt.Sprint("called-", int(s.now/time.Second)), Value: quipu.Int(1)}
+	add := store.Op{
+		Kind: store.OpAdd, Tenant: quipu.DefaultTenant, Name: fmt.Sprint("called-", int(s.now/time.Second)),
+		Value: quipu.Int(1),
+	}
 	pending := requests
 	for range requests {
 		r := &request{sim: s, client: client, hasIDs: s.chance(70), ops: []store.Op{add}}

@@ -66,7 +66,8 @@ func (s *Sim) checkStopped() error {
 		get := &request{sim: s, readOnly: true, ops: []store.Op{{Kind: store.OpGet, Tenant: quipu.DefaultTenant, Name: name}}}
 		lowest, _ := s.clients.sums.SumBounds(name)
 		s.startRequest(get, func(results []store.Result) {
-			if _, highest := s.clients.sums.SumBounds(name); results[0].Value.Floor() < lowest || results[0].Value.Floor() > highest {
+			_, highest := s.clients.sums.SumBounds(name)
+			if results[0].Value.Floor() < lowest || results[0].Value.Floor() > highest {
 				s.fail("counter %s: got %d, want %d to %d", name, results[0].Value.Floor(), lowest, highest)
 			}
 		})

@@ -163,11 +163,15 @@ func (s *Sim) addToHotCounters(client int, next func()) {
 func (s *Sim) randomOp(client int, next func()) {
 	c := &s.clients
 	round := int(s.now / (1500 * time.Millisecond))
-	op := store.Op{Tenant: quipu.DefaultTenant, Name: fmt.Sprint("c", s.rng.IntN(3), "-", round), Kind: store.OpAdd, Value: quipu.Int(1)}
+	op := store.Op{
+		Tenant: quipu.DefaultTenant, Name: fmt.Sprint("c", s.rng.IntN(3), "-", round), Kind: store.OpAdd, Value: quipu.Int(1),
+	}
 	switch n := s.rng.IntN(25); {
 	case n >= 20:
 		op.Name, op.Value, op.Member = fmt.Sprint("h-", round), quipu.Int(0), fmt.Sprint("f", s.rng.IntN(2))
-		op.Kind = []store.Kind{store.OpAddField, store.OpAddField, store.OpSetField, store.OpRemoveField, store.OpGetField}[n-20]
+		op.Kind = []store.Kind{
+			store.OpAddField, store.OpAddField, store.OpSetField, store.OpRemoveField, store.OpGetField,
+		}[n-20]
 		if op.Kind.CreatesName() {
 			op.Value = quipu.Int(int64(s.rng.IntN(4)))
 		}
@@ -196,7 +200,10 @@ func (s *Sim) randomOp(client int, next func()) {
 		}
 	}
 	call := c.linearizable.Invoke(client, op)
-	r := &request{sim: s, client: client, readOnly: op.Kind.IsRead(), throughLog: s.chance(40), hasIDs: !op.Kind.IsRead() && s.chance(60)}
+	r := &request{
+		sim: s, client: client, readOnly: op.Kind.IsRead(), throughLog: s.chance(40),
+		hasIDs: !op.Kind.IsRead() && s.chance(60),
+	}
 	if r.hasIDs {
 		o := store.Options{}
 		if op.Options != nil {
@@ -308,7 +315,10 @@ func (s *Sim) checkLogTime(r *request, ms int64) {
 // The normal workload would hide a stuck node by retrying elsewhere.
 func (s *Sim) writeThroughEachNode(mayRetry bool) {
 	for _, n := range s.nodes {
-		r := &request{sim: s, target: n, ops: []store.Op{{Kind: store.OpAdd, Tenant: quipu.DefaultTenant, Name: "last", Value: quipu.Int(1)}}}
+		r := &request{
+			sim: s, target: n,
+			ops: []store.Op{{Kind: store.OpAdd, Tenant: quipu.DefaultTenant, Name: "last", Value: quipu.Int(1)}},
+		}
 		s.startRequest(r, func(results []store.Result) {
 			switch code := results[0].Code; {
 			case code == quipu.CodeUnknown && mayRetry:
@@ -406,7 +416,9 @@ func (a *attempt) submit(timeout time.Duration) {
 		return
 	}
 	p.pool.Submit(&pool.Submission{
-		Ops: slices.Clone(r.ops), Groups: r.groups, Deadline: deadline, Done: func(x *pool.Submission) { done(s.resultsOf(x)) },
+		Ops: slices.Clone(r.ops), Groups: r.groups, Deadline: deadline, Done: func(x *pool.Submission) {
+			done(s.resultsOf(x))
+		},
 	})
 }
 
@@ -497,7 +509,8 @@ func (s *Sim) sendDuplicate(r *request, first []store.Result, delay time.Duratio
 				case got.Code == quipu.CodeOK && got.Replayed && got.Value == first[i].Value && got.Revision == first[i].Revision:
 					// A correct replay.
 				default:
-					s.fail("duplicate request for %s after %v: got %+v, want a replay of %+v", r.ops[i].Name, s.now-r.start, got, first[i])
+					s.fail("duplicate request for %s after %v: got %+v, want a replay of %+v",
+						r.ops[i].Name, s.now-r.start, got, first[i])
 				}
 			}
 		})

@@ -179,7 +179,9 @@ func (d *disk) damage(kind damageKind, pattern string, seed uint64) (name string
 // isFinalWrite reports whether a byte may belong to the final write of the log. Damage to that write is
 // taken for a torn write, and is a documented exception.
 func (d *disk) isFinalWrite(name string, at int) bool {
-	return slices.ContainsFunc(d.lastWrites[:], func(w durableWrite) bool { return w.name == name && at >= w.start && at < w.end })
+	return slices.ContainsFunc(d.lastWrites[:], func(w durableWrite) bool {
+		return w.name == name && at >= w.start && at < w.end
+	})
 }
 
 // files returns the paths of all files below a directory.

@@ -231,14 +231,17 @@ var faultKinds = slices.Concat(damageFaults, []faultKind{
 // canLoseDisk reports whether the cluster can tolerate the loss of one node's data. It cannot during a
 // removal: a three-node cluster would be left with one of two members.
 func (s *Sim) canLoseDisk() bool {
-	return s.wantVoters() > 1 && s.healthy() && !s.anyDamaged() && !slices.ContainsFunc(s.nodes, func(n *node) bool { return n.removed })
+	return s.wantVoters() > 1 && s.healthy() && !s.anyDamaged() &&
+		!slices.ContainsFunc(s.nodes, func(n *node) bool { return n.removed })
 }
 
 // selectFaults selects the kinds of faults for this run.
 func (s *Sim) selectFaults() {
 	f := &s.faults
 	if len(s.cfg.Faults) > 0 {
-		f.kinds = slices.DeleteFunc(slices.Clone(faultKinds), func(k faultKind) bool { return !slices.Contains(s.cfg.Faults, k.name) })
+		f.kinds = slices.DeleteFunc(slices.Clone(faultKinds), func(k faultKind) bool {
+			return !slices.Contains(s.cfg.Faults, k.name)
+		})
 	} else {
 		const maxKinds = 8
 		order := s.rng.Perm(len(faultKinds))

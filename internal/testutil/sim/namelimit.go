@@ -24,7 +24,9 @@ func (s *Sim) exerciseNameLimit(client int, next func()) {
 	const candidates = 2 * maxNames
 	r := &request{sim: s, client: client}
 	appendOp := func(kind store.Kind, name int, value int64) {
-		r.ops = append(r.ops, store.Op{Kind: kind, Tenant: limitedTenant, Name: fmt.Sprint("n", name), Value: quipu.Int(value)})
+		r.ops = append(r.ops, store.Op{
+			Kind: kind, Tenant: limitedTenant, Name: fmt.Sprint("n", name), Value: quipu.Int(value),
+		})
 	}
 	first := store.OpGet
 	if s.chance(30) {
@@ -50,7 +52,8 @@ func (s *Sim) exerciseNameLimit(client int, next func()) {
 		applied := code == quipu.CodeOK && reads[written].Existed && names <= maxNames
 		rejected := code == quipu.CodeTooManyNames && !reads[written].Existed && names == maxNames
 		if !applied && !rejected {
-			s.fail("write to n%d with a limit of %d names: got %v, then %d names, exists=%v", written, maxNames, code, names, reads[written].Existed)
+			s.fail("write to n%d with a limit of %d names: got %v, then %d names, exists=%v",
+				written, maxNames, code, names, reads[written].Existed)
 		}
 	})
 }

@@ -160,7 +160,9 @@ func (p *process) open() {
 		s.fail("%s failed to start without a disk fault: %v", n.name, err)
 		return
 	}
-	p.pool, err = pool.New(pool.Config{Store: p.store, Background: p, Now: n.now, Limits: newTenantLimits(), Meter: outcomeChecker{p}})
+	p.pool, err = pool.New(pool.Config{
+		Store: p.store, Background: p, Now: n.now, Limits: newTenantLimits(), Meter: outcomeChecker{p},
+	})
 	if err != nil {
 		s.fail("%s: %v", n.name, err)
 		return
@@ -234,14 +236,16 @@ func (p *process) fatal(err error) {
 			n.start()
 			n.proc.repairCause = err
 		}
-	case errors.Is(err, raftstore.ErrCorrupt) && !errors.Is(err, raftstore.ErrRepairable) && n.damaged && s.wantVoters() == 1:
+	case errors.Is(err, raftstore.ErrCorrupt) && !errors.Is(err, raftstore.ErrRepairable) &&
+		n.damaged && s.wantVoters() == 1:
 		restart = func() { n.needsOperator = true } // no other node has a copy
 	case errors.Is(err, raftstore.ErrCorrupt):
 		s.fail("%s cannot repair itself, or found corruption that was not injected: %v", n.name, err)
 	case p.diskFailed: // explained by an injected I/O error
 	case (p.diskHung || s.now-p.lastHung <= hungWriteTail) && strings.Contains(err.Error(), "has not responded"):
 	case n.disk.full && errors.Is(err, syscall.ENOSPC): // explained by a full disk
-	case errors.Is(err, raftstore.ErrRemoved) && (n.removed || n.rolledBack), errors.Is(err, raftstore.ErrStaleDataDir) && n.rolledBack:
+	case errors.Is(err, raftstore.ErrRemoved) && (n.removed || n.rolledBack),
+		errors.Is(err, raftstore.ErrStaleDataDir) && n.rolledBack:
 		restart = func() { s.after(s.between(time.Millisecond, time.Second), n.replaceDisk) }
 	default:
 		s.fail("%s exited unexpectedly: %v", n.name, err)

@@ -23,7 +23,9 @@ func Table(data []byte) (string, error) {
 		return "", err
 	}
 	defer r.Close()
-	it, err := r.NewPointIter(context.Background(), sstable.IterOptions{ReaderProvider: sstable.MakeTrivialReaderProvider(r)})
+	it, err := r.NewPointIter(context.Background(), sstable.IterOptions{
+		ReaderProvider: sstable.MakeTrivialReaderProvider(r),
+	})
 	if err != nil {
 		return "", err
 	}

@@ -44,8 +44,10 @@ func testCalls(h *harness) {
 	watch := func(kind store.PreconditionKind) store.Group {
 		return store.Group{Watches: []store.Watch{{Tenant: tenant, Name: "a", If: store.Precondition{Kind: kind}}}}
 	}
-	h.expectCall("failed watch", h.submitAndCompare(addGroup(newBatch(), watch(store.IfAbsent), increment))[0], quipu.CodePrecondition, "")
-	h.expectCall("watch", h.submitAndCompare(addGroup(newBatch(), watch(store.IfExists), add("a", 1), increment))[1], ok, "21")
+	h.expectCall("failed watch",
+		h.submitAndCompare(addGroup(newBatch(), watch(store.IfAbsent), increment))[0], quipu.CodePrecondition, "")
+	h.expectCall("watch", h.submitAndCompare(addGroup(newBatch(), watch(store.IfExists), add("a", 1), increment))[1],
+		ok, "21")
 
 	b, _ := newLimitedBatch(2, Increment(tenant, "c", 1).Op(tenant, noID))
 	h.expectCall("name limit", h.submitAndCompare(b)[0], ok, "0")
@@ -65,7 +67,8 @@ func testCallIDs(h *harness) {
 		h.expectCall("first", got[1], ok, "1")
 		h.expectCall("retry in the same batch", got[3], ok, "1")
 		h.expectCall("another call", got[4], quipu.CodeIDReused, "")
-		if retry := h.doAndCompare(once, get("a")); !retry[0].Replayed || retry[0].Reply != got[1].Reply || retry[1].Value.Floor() != 2 {
+		retry := h.doAndCompare(once, get("a"))
+		if !retry[0].Replayed || retry[0].Reply != got[1].Reply || retry[1].Value.Floor() != 2 {
 			h.Errorf("retry: got %+v, want the reply %q and the value 2", retry, got[1].Reply)
 		}
 	}

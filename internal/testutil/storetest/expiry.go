@@ -17,14 +17,16 @@ func testExpiry(h *harness) {
 	}
 	h.checkState(quipu.DefaultTenant)
 	h.advanceAndSweep(19 * time.Millisecond)
-	if page, err := h.store.List(h.Context(), store.ListRequest{Tenant: quipu.DefaultTenant, Limit: 1}); err != nil || page.Now != epoch+19 {
+	page, err := h.store.List(h.Context(), store.ListRequest{Tenant: quipu.DefaultTenant, Limit: 1})
+	if err != nil || page.Now != epoch+19 {
 		h.Errorf("list 19ms after the last write: got time %d, %v; want %d", page.Now, err, epoch+19)
 	}
 	if got := h.doOne(get("soon")); !got.Existed {
 		h.Errorf("1ms before expiry: got %+v, want the counter to exist", got)
 	}
 	h.advanceAndSweep(time.Millisecond)
-	if got := h.doAndCompare(get("soon"), op(store.OpCount, "set"), get("later")); got[0].Existed || got[1].Existed || !got[2].Existed {
+	got := h.doAndCompare(get("soon"), op(store.OpCount, "set"), get("later"))
+	if got[0].Existed || got[1].Existed || !got[2].Existed {
 		h.Errorf("at expiry: got %+v, want only the third name to exist", got)
 	}
 	h.checkState(quipu.DefaultTenant)

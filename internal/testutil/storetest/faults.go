@@ -185,7 +185,8 @@ func testConcurrentReads(h *harness) {
 				maxValue := sent.Load()
 				left, right := results[0].Value.Floor(), results[1].Value.Floor()
 				if left != right || left < minValue || left > maxValue {
-					h.Errorf("got counters %d and %d, want consistent values from %d (acknowledged) to %d (sent)", left, right, minValue, maxValue)
+					h.Errorf("got counters %d and %d, want consistent values from %d (acknowledged) to %d (sent)",
+						left, right, minValue, maxValue)
 					return
 				}
 				// Exercise the other read methods, mainly for the race detector.

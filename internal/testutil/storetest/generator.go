@@ -123,7 +123,9 @@ var hashNames = []string{"h1", "h2", "s1"}
 
 func (g *Generator) makeFieldOp(op *store.Op) {
 	rng := g.Rand
-	op.Kind = pick(rng, []store.Kind{store.OpGetField, store.OpAddField, store.OpAddField, store.OpSetField, store.OpRemoveField})
+	op.Kind = pick(rng, []store.Kind{
+		store.OpGetField, store.OpAddField, store.OpAddField, store.OpSetField, store.OpRemoveField,
+	})
 	op.Member = pick(rng, Items)
 	if op.Kind == store.OpAddField || op.Kind == store.OpSetField {
 		op.Value = quipu.Int(pick(rng, deltas))
@@ -362,8 +364,8 @@ func (g *Generator) duplicate(op store.Op) store.Op {
 
 func (h *harness) generator(seed uint64) *Generator {
 	return &Generator{
-		Rand: rand.New(rand.NewPCG(seed, 11)), Now: h.clock.ms.Load, LastOpNumber: h.model.LastOpNumber, RetentionMs: retention.Milliseconds(),
-		MaxNames: true, Calls: true, Quotas: true,
+		Rand: rand.New(rand.NewPCG(seed, 11)), Now: h.clock.ms.Load, LastOpNumber: h.model.LastOpNumber,
+		RetentionMs: retention.Milliseconds(), MaxNames: true, Calls: true, Quotas: true,
 	}
 }
 

@@ -76,11 +76,16 @@ func testHashes(h *harness) {
 		h.Errorf("got revision %d after a write, want more than %d", got.Revision, before)
 	}
 	h.subject.Restart()
-	got := h.checkList(store.ListRequest{Target: store.ListItems, Tenant: quipu.DefaultTenant, Name: "n", Type: store.TypeHash, Limit: 1})
-	if want := []store.ListEntry{{Name: "a", Value: decimal("0.5")}, {Name: "b", Value: quipu.Int(2)}}; !slices.Equal(got, want) {
+	got := h.checkList(store.ListRequest{
+		Target: store.ListItems, Tenant: quipu.DefaultTenant, Name: "n", Type: store.TypeHash, Limit: 1,
+	})
+	want := []store.ListEntry{{Name: "a", Value: decimal("0.5")}, {Name: "b", Value: quipu.Int(2)}}
+	if !slices.Equal(got, want) {
 		h.Errorf("got fields %+v, want %+v", got, want)
 	}
-	if got := h.checkList(store.ListRequest{Target: store.ListItems, Tenant: quipu.DefaultTenant, Name: "n", Limit: 1}); len(got) > 0 {
+	if got := h.checkList(store.ListRequest{
+		Target: store.ListItems, Tenant: quipu.DefaultTenant, Name: "n", Limit: 1,
+	}); len(got) > 0 {
 		h.Errorf("got the items %+v of a hash, want none", got)
 	}
 }
@@ -109,8 +114,10 @@ func testRename(h *harness) {
 	})
 
 	// A rollback restores both names.
-	h.doAndCompare(setField("from", "f", 1), expireOp("from", withTTL(2000)), addItem("to", "i"), expireOp("to", withTTL(1000)))
-	h.submitAndCompare(addGroup(newBatch(), store.Group{AllOrNothing: true}, rename("from", "to"), addField("to", "f", 1), add("to", 1)))
+	h.doAndCompare(setField("from", "f", 1), expireOp("from", withTTL(2000)), addItem("to", "i"),
+		expireOp("to", withTTL(1000)))
+	h.submitAndCompare(addGroup(newBatch(), store.Group{AllOrNothing: true}, rename("from", "to"),
+		addField("to", "f", 1), add("to", 1)))
 	h.subject.Restart()
 	old := h.checkRead(getField("from", "f"), item(store.OpHasItem, "to", "i"))
 	if old[0].Value.Floor() != 1 || !old[1].MemberExisted {
@@ -118,7 +125,8 @@ func testRename(h *harness) {
 	}
 
 	// A rename is exempt from the name limit, and both names count as modified.
-	b := newBatch(rename("from", "new"), rename("new", "to"), addField("to", "f", 1), set("from", 1, ifAbsentSince(old[0].Revision)))
+	b := newBatch(rename("from", "new"), rename("new", "to"), addField("to", "f", 1),
+		set("from", 1, ifAbsentSince(old[0].Revision)))
 	b.MaxNames = func(string) int64 { return 1 }
 	got := h.submitAndCompare(b)
 	if !got[0].Changed || got[2].Value.Floor() != 2 || got[3].Code != quipu.CodePrecondition {

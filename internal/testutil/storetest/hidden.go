@@ -76,7 +76,8 @@ func testIfItemAbsent(h *harness) {
 			h.Errorf("group %d: got a total of %d, want %d", i, got, c.want)
 		}
 	}
-	got := h.doAndCompare(addItem("seen", "a", absent), removeItem("seen", "a"), addItem("seen", "a", absent), addItem("total", "a", absent))
+	got := h.doAndCompare(addItem("seen", "a", absent), removeItem("seen", "a"),
+		addItem("seen", "a", absent), addItem("total", "a", absent))
 	if got[0].Code != quipu.CodePrecondition || !got[2].Changed || got[3].Code != quipu.CodeWrongKind {
 		h.Errorf("got %+v, want a failed precondition, an added item after its removal, and wrong-kind", got)
 	}

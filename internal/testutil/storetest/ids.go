@@ -83,7 +83,8 @@ func testRequestIDs(h *harness) {
 	expect("just within retention", add("age", 1, withID(idAt(cutoff+1, 2))), ok, 1, notReplay)
 	expect("retry", add("age", 1, withID(idAt(cutoff+1, 2))), ok, 1, isReplay)
 	expect("at the max clock skew", add("age", 1, withID(idAt(now+maxSkew.Milliseconds(), 2))), ok, 2, notReplay)
-	expect("beyond the max clock skew", add("age", 1, withID(idAt(now+maxSkew.Milliseconds()+1, 2))), quipu.CodeIDAhead, 2, notReplay)
+	expect("beyond the max clock skew",
+		add("age", 1, withID(idAt(now+maxSkew.Milliseconds()+1, 2))), quipu.CodeIDAhead, 2, notReplay)
 
 	// After the retention period, a UUIDv7 is always rejected and never applied again.
 	old := idAt(now, 3)

@@ -62,7 +62,8 @@ func testLists(h *harness) {
 		h.Errorf("dropAll deleted %d names, want %d", d.Old.Floor(), len(names))
 	}
 	h.checkState(quipu.DefaultTenant, "other", "_node")
-	if got := h.checkList(store.ListRequest{Target: store.ListTenants, Limit: 10}); len(got) != 1 || got[0].Name != "_node" {
+	got := h.checkList(store.ListRequest{Target: store.ListTenants, Limit: 10})
+	if len(got) != 1 || got[0].Name != "_node" {
 		h.Errorf("after dropAll: got tenants %+v, want only _node", got)
 	}
 }

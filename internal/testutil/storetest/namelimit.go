@@ -38,7 +38,8 @@ func testNameLimit(h *harness) {
 	type ops = []store.Op
 	once, retried := add("gone", 1, withKey("once")), add("c", 1, withKey("retried"))
 	expect("filling", 2, ops{once, deleteOp("gone"), add("a", 1), addItem("s", "i")}, ok, ok, ok, ok)
-	expect("new names", 2, ops{set("c", 1), addItem("c", "i"), retried, add("c", 1), add("c", 2)}, full, full, full, full, full)
+	expect("new names", 2, ops{set("c", 1), addItem("c", "i"), retried, add("c", 1), add("c", 2)},
+		full, full, full, full, full)
 	expect("existing names", 2, ops{add("a", 1), set("a", 5), addItem("s", "j"), set("s", 1, replace())}, ok, ok, ok, ok)
 	expect("writes that create nothing", 2, ops{reset("c"), deleteOp("c"), removeItem("c", "i"), once}, ok, ok, ok, ok)
 	expect("another tenant", 2, ops{inTenant("other", add("c", 1)), inTenant("other", add("d", 1))}, ok, ok)

@@ -240,7 +240,8 @@ func (h *harness) checkKind(k store.Kind) {
 						setID(&other, o.Options.ID)
 						h.doAndCompare(other)
 					}
-					h.checkRead(op(store.OpStat, name), get(name), op(store.OpCount, name), item(store.OpHasItem, name, "i"), getField(name, "i"))
+					h.checkRead(op(store.OpStat, name), get(name), op(store.OpCount, name),
+						item(store.OpHasItem, name, "i"), getField(name, "i"))
 				}
 			}
 		}
@@ -303,11 +304,17 @@ func optionVariants(k store.Kind) [][]option {
 	case store.OpSetField, store.OpRename:
 		v = append(v, []option{ifItemAbsent()})
 	case store.OpExpire:
-		v = append(v, []option{removeExpiry()}, []option{withTTL(-1)}, []option{requireKind(store.TypeSet), withTTL(5_000_000)})
+		v = append(v, []option{removeExpiry()}, []option{withTTL(-1)}, []option{
+			requireKind(store.TypeSet), withTTL(5_000_000),
+		})
 		for cond := store.ExpiryIfNone; cond <= store.ExpiryIfSooner; cond++ {
 			for _, ms := range []int64{5_000_000, 15_000_000} {
 				v = append(v, []option{withExpiry(store.Expiry{Mode: store.ExpirySet, Cond: cond, Ms: ms})},
-					[]option{withExpiry(store.Expiry{Mode: store.ExpirySet, Cond: cond, Ms: epoch + ms, Absolute: true, RequireExistingExpiry: true})})
+					[]option{
+						withExpiry(store.Expiry{
+							Mode: store.ExpirySet, Cond: cond, Ms: epoch + ms, Absolute: true, RequireExistingExpiry: true,
+						}),
+					})
 			}
 		}
 	}
@@ -320,7 +327,8 @@ func testCoalescedAdds(h *harness) {
 	deltas := []int64{1, 1, 1, 1, -2, 5, 1, math.MinInt64, 1, 1}
 	want := []step{
 		{value: math.MaxInt64 - 2}, {value: math.MaxInt64 - 1}, {value: math.MaxInt64},
-		{code: quipu.CodeOverflow, value: math.MaxInt64}, {value: math.MaxInt64 - 2}, {code: quipu.CodeOverflow, value: math.MaxInt64 - 2},
+		{code: quipu.CodeOverflow, value: math.MaxInt64}, {value: math.MaxInt64 - 2},
+		{code: quipu.CodeOverflow, value: math.MaxInt64 - 2},
 		{value: math.MaxInt64 - 1}, {value: -2}, {value: -1}, {value: 0},
 	}
 	b := newBatch()
@@ -345,7 +353,8 @@ func testCoalescedAdds(h *harness) {
 			wantRevision = first + uint64(i)
 		}
 		if got.Code != want[i].code || got.Value.Floor() != want[i].value || got.Revision != wantRevision {
-			h.Errorf("add %d (delta %d): got %+v, want %v %d at revision %d", i, deltas[i], got, want[i].code, want[i].value, wantRevision)
+			h.Errorf("add %d (delta %d): got %+v, want %v %d at revision %d",
+				i, deltas[i], got, want[i].code, want[i].value, wantRevision)
 		}
 	}
 	// If the name is an item set, all adds in the record are rejected.

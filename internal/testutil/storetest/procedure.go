@@ -27,8 +27,8 @@ type Step struct {
 	List        *store.ListRequest
 }
 
-// Increment returns a procedure that reads a counter and then sets it to that value plus delta. Its reply starts with the
-// new value.
+// Increment returns a procedure that reads a counter and then sets it to that value plus delta. Its
+// reply starts with the new value.
 func Increment(tenant, name string, delta int64) Procedure {
 	return Procedure{Steps: []Step{
 		{Ops: []store.Op{inTenant(tenant, get(name))}},
@@ -56,8 +56,8 @@ func (p Procedure) Op(tenant string, id store.RequestID) store.Op {
 	return o
 }
 
-// Evaluator is a store.Evaluator that runs a [Procedure]. The reply is the value of the last result, a space, and a hash of
-// everything that the procedure has seen.
+// Evaluator is a store.Evaluator that runs a [Procedure]. The reply is the value of the last
+// result, a space, and a hash of everything that the procedure has seen.
 type Evaluator struct{}
 
 // Evaluate implements store.Evaluator.

@@ -25,7 +25,9 @@ func PeriodAt(nowMs int64, length time.Duration) quotarules.Bounds {
 
 // QuotaRequest returns a request for the same amount of each quota. The limits are 10, and the
 // reservation is "r" with a TTL of two minutes.
-func QuotaRequest(action quotarules.Action, amount int64, period quotarules.Bounds, keys ...string) *quotarules.Request {
+func QuotaRequest(
+	action quotarules.Action, amount int64, period quotarules.Bounds, keys ...string,
+) *quotarules.Request {
 	req := &quotarules.Request{Action: action, ReservationID: "r", TTLMs: 120_000, Zone: "UTC", IsDefaultZone: true}
 	for _, key := range keys {
 		q := quotarules.Quota{Key: key, Amount: quipu.Int(amount), Limit: quipu.Int(10), Bounds: period}
@@ -152,7 +154,9 @@ func testQuotas(h *harness) {
 	h.expectQuota(h.doOne(request(quotarules.Consume, 1)), applied, 1, 0)
 
 	h.advanceAndSweep(20 * time.Second)
-	packed := store.ListRequest{Target: store.ListHiddenNames, Tenant: quipu.DefaultTenant, Type: store.TypePacked, Limit: 10}
+	packed := store.ListRequest{
+		Target: store.ListHiddenNames, Tenant: quipu.DefaultTenant, Type: store.TypePacked, Limit: 10,
+	}
 	if left := h.checkList(packed); len(left) != 1 {
 		h.Errorf("got %+v, want only the reservation to outlast the next period", left)
 	}

@@ -137,5 +137,6 @@ func isDigits(s string) bool {
 // dates, numbers and damaged IPv4 addresses.
 func isHostname(s string) bool {
 	const letters = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ_"
-	return strings.Trim(s, letters+"0123456789.-") == "" && strings.ContainsAny(s[strings.LastIndexByte(s, '.')+1:], letters)
+	return strings.Trim(s, letters+"0123456789.-") == "" &&
+		strings.ContainsAny(s[strings.LastIndexByte(s, '.')+1:], letters)
 }

@@ -41,7 +41,8 @@ var builtinFormats = []format{
 	textFormat("envoy", `[$time] "$request" $status $flags `+envoyPattern),
 	textFormat("envoy", `[$time] "$request" $status $flags $details $termination "$failure" `+envoyPattern), // Istio
 	textFormat("envoy", `[$time] "$request" $status $flags "$failure" `+envoyPattern),                       // older Istio
-	textFormat("envoy", `[$time] "$request" $status $flags "$policy" "$failure" `+envoyPattern),             // Istio with Mixer
+	// Istio with Mixer.
+	textFormat("envoy", `[$time] "$request" $status $flags "$policy" "$failure" `+envoyPattern),
 	textFormat("alb", `$type $time $elb $remote_addr:$remote_port $target $request_time $target_time $response_time `+
 		`$status $number $number $bytes_sent "$request" $details`),
 	{name: "w3c", w3c: true},

@@ -37,7 +37,8 @@ func describe(t testing.TB, p *parser, log string) string {
 	var parts []string
 	for _, r := range w.records {
 		if w.parse(&r); r.kind == kindRequest {
-			parts = append(parts, fmt.Sprintf("%s %s %d %d", cmp.Or(r.request.client, "-"), r.request.path, r.request.status, r.request.bytes))
+			parts = append(parts,
+				fmt.Sprintf("%s %s %d %d", cmp.Or(r.request.client, "-"), r.request.path, r.request.status, r.request.bytes))
 		} else if r.kind != kindIgnored {
 			parts = append(parts, map[recordKind]string{kindMessage: "message", kindMalformed: "malformed"}[r.kind])
 		}
@@ -51,8 +52,8 @@ const (
 	plainAs  = "1.2.3.4 /a 200 5"
 	haproxy  = ` [14/Oct/2026:10:09:34.120] front~ pool/n1 0/0/1/6/7 `
 	criTime  = "2026-10-14T10:06:35.359291234Z "
-	caddyLog = `{"level":"info","ts":1.5,"logger":"http.log.access","request":{"client_ip":"1.2.3.4","host":"h","uri":"/a"},` +
-		`"size":5,"status":200}`
+	caddyLog = `{"level":"info","ts":1.5,"logger":"http.log.access",` +
+		`"request":{"client_ip":"1.2.3.4","host":"h","uri":"/a"},"size":5,"status":200}`
 )
 
 var detectedLines = []struct{ log, want string }{
@@ -115,7 +116,10 @@ var detectedLines = []struct{ log, want string }{
 	// JSON.
 	{caddyLog, plainAs},
 	{strings.Replace(caddyLog, "log.access", "log.error", 1), "message"},
-	{`{"ClientAddr":"[::1]:5","DownstreamContentSize":5,"DownstreamStatus":200,"OriginStatus":0,"RequestPath":"/a?q"}`, "::1 /a 200 5"},
+	{
+		`{"ClientAddr":"[::1]:5","DownstreamContentSize":5,"DownstreamStatus":200,"OriginStatus":0,"RequestPath":"/a?q"}`,
+		"::1 /a 200 5",
+	},
 	{`{"remote_addr":"1.2.3.4","request":"GET /a?q HTTP/1.1","status":"200","body_bytes_sent":"5","a":1,"a":2}`, plainAs},
 	{`{"status":"","path":"/a b","bytes":null,"client":"2026-10-14T10:06:35Z"}`, "- /a b 0 0"},
 	{`{"remote_ip":"1.2.3.4","request":"GET /a HTTP/1.1","response":200,"bytes":5}`, plainAs},
@@ -144,7 +148,8 @@ var detectedLines = []struct{ log, want string }{
 	{"Oct  4 10:00:00 web nginx: message repeated 5 times: [ " + plain + ` "-" "agent"]`, "malformed"},
 	{criTime + plain, plainAs},
 	{criTime + "stdout P " + plain + "\n" + criTime + "stderr F 2026/10/14 10:06:35 [error] 7#7: failed\n" +
-		criTime + "stdout P 1\n" + criTime + "stdout F 2\n" + criTime + "stdout F " + plain, "message; " + plainAs + "12; " + plainAs},
+		criTime + "stdout P 1\n" + criTime + "stdout F 2\n" + criTime + "stdout F " + plain,
+		"message; " + plainAs + "12; " + plainAs},
 	{`{"log":"1.2.3.4 - - [t] \"GET /a","stream":"stdout"}` + "\n" + `{"log":"oops\n","stream":"stderr"}` + "\n" +
 		`{"log":" HTTP/1.1\" 200 5\r\n","stream":"stdout"}`, "malformed; " + plainAs},
 }
@@ -198,12 +203,18 @@ func TestExplicitFormat(t *testing.T) {
 		{"common", "", plain + ` "-" "agent"`, plainAs},
 		{"combined", "", plain, plainAs},
 		{"haproxy", "", plain, "malformed"},
-		{"auto", "status=a.code path=a.b.uri client=xff", `{"a":{"code":200,"b.uri":"/a"},"xff":["1.2.3.4, ::1"],"size":5}`, plainAs},
+		{
+			"auto", "status=a.code path=a.b.uri client=xff",
+			`{"a":{"code":200,"b.uri":"/a"},"xff":["1.2.3.4, ::1"],"size":5}`, plainAs,
+		},
 		{"caddy", "bytes= client=", caddyLog, "- /a 200 0"},
 		{`$time_local $remote_addr:$remote_port $request ${status}\t$bytes_sent`, "",
 			"14/Oct/2026:10:00:00 +0000 ::1:80 GET /a HTTP/1.1 200\t5", "::1 /a 200 5"},
-		{`$http_x_forwarded_for $upstream_status $status $bytes_sent $body_bytes_sent $scheme://$host$request_uri $remote_addr`, "",
-			"5.5.5.5, 6.6.6.6 502, 404 : 200 200 99 5 https://h/a?q 1.2.3.4", plainAs},
+		{
+			`$http_x_forwarded_for $upstream_status $status $bytes_sent $body_bytes_sent ` +
+				`$scheme://$host$request_uri $remote_addr`, "",
+			"5.5.5.5, 6.6.6.6 502, 404 : 200 200 99 5 https://h/a?q 1.2.3.4", plainAs,
+		},
 		{"log_format main escape=json '{\"s\":$status,'\n  '\"u\":\"$uri$is_args$args\",\"x\":\"$a$b\"}';", "",
 			`{"s":200,"u":"/a?q","x":"\"}"}`, "- /a 200 0"},
 		{`$uri $status`, "", `/a, 200`, "- /a, 200 0"},

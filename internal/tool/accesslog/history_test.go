@@ -84,7 +84,8 @@ func TestHistoryAcrossClockChange(t *testing.T) {
 		t.Errorf("got %d undated requests, want 1", s.Undated)
 	}
 	checkCounters(t, cfg, map[string]int64{"requests": 6, "lines/undated": 1}, 1)
-	checkUsage(t, cfg, client.UsageQuery{Name: "requests", Step: "hour"}, "2T15-07", "25T02+02=1, 25T02+01=2, 25T23+01=1, 26T00+01=1")
+	checkUsage(t, cfg, client.UsageQuery{Name: "requests", Step: "hour"},
+		"2T15-07", "25T02+02=1, 25T02+01=2, 25T23+01=1, 26T00+01=1")
 	checkUsage(t, cfg, client.UsageQuery{Name: "requests", Step: "day"}, "2", "25=4, 26=1")
 }
 
@@ -124,7 +125,10 @@ func TestRequestTime(t *testing.T) {
 		{"", `h - - [14/Oct/2026:15:30:02 +0530] ` + request, iso},
 		{"", `h:80 1.2.3.4 - - [14/Oct/2026:03:00:02 -0700] ` + request, iso},
 		{"", `2020-01-01T00:00:00Z stdout F h - - [14/Oct/2026:10:00:02 +0000] ` + request, iso},
-		{"", `1.2.3.4:80 [14/Oct/2026:10:00:02.999] front pool/n1 0/0/1/6/7 200 5 - - ---- 4/4/1/1/0 0/0 "GET / HTTP/1.1"`, iso},
+		{
+			"", `1.2.3.4:80 [14/Oct/2026:10:00:02.999] front pool/n1 0/0/1/6/7 200 5 - - ---- 4/4/1/1/0 0/0 "GET / HTTP/1.1"`,
+			iso,
+		},
 		{"", `[2026-10-14T10:00:02.120Z] "GET / HTTP/2" 200 - 9 5 7 - "-" "agent" "id" "host" "-"`, iso},
 		{"", `h2 2026-10-14T10:00:02.120000Z app/x 1.2.3.4:80 - -1 -1 -1 460 - 9 5 "GET https://h/ HTTP/2.0" "agent" -`, iso},
 		{"", "#Fields: date time cs-uri-stem sc-status\n2026-10-14 10:00:02 / 200", iso},
@@ -139,7 +143,10 @@ func TestRequestTime(t *testing.T) {
 		{`$status $uri $time_iso8601`, `200 / 2026-10-14T12:00:02+02:00`, iso},
 		{`$msec $status $uri`, `1791972002.999 200 /`, iso},
 		{`$status $uri $time_local`, `200 / 2026-10-14 10:00:02`, iso},
-		{`$pid$msec [$time_local] $status $uri $msec$pid`, `71791972000.0 [14/Oct/2026:10:00:02 +0000] 200 / 1791972000.07`, iso},
+		{
+			`$pid$msec [$time_local] $status $uri $msec$pid`,
+			`71791972000.0 [14/Oct/2026:10:00:02 +0000] 200 / 1791972000.07`, iso,
+		},
 		{`$pid$msec $status $uri`, `71791972002.999 200 /`, ""},
 		{"", object + `"time":150000000}`, ""},  // a duration in nanoseconds
 		{"", object + `"ts":179197200275}`, ""}, // lacks a digit

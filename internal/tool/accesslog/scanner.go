@@ -97,5 +97,7 @@ func (s *scanner) newLine(text string) (line, bool) {
 	} else {
 		text = strings.TrimRight(strings.TrimPrefix(text, "\uFEFF"), "\r")
 	}
-	return line{text: text, number: s.newlines + 1, start: s.offset, prevSum: s.sum, sum: extendSum(s.sum, text)}, text != ""
+	return line{
+		text: text, number: s.newlines + 1, start: s.offset, prevSum: s.sum, sum: extendSum(s.sum, text),
+	}, text != ""
 }

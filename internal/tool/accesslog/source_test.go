@@ -134,7 +134,9 @@ func TestUnterminatedLastLine(t *testing.T) {
 	// Logs that differ only in their unterminated line are different logs.
 	cfg = withTenant(t, base)
 	for range 2 {
-		for _, log := range []string{requestLines(5, 6), requestLines(6, 7), requestLines(0, 2), requestLines(0, 1) + requestLines(7, 8)} {
+		for _, log := range []string{
+			requestLines(5, 6), requestLines(6, 7), requestLines(0, 2), requestLines(0, 1) + requestLines(7, 8),
+		} {
 			mustPipe(t, cfg, strings.TrimSpace(log))
 		}
 	}

@@ -28,8 +28,9 @@ const (
 	pathOther     = "path/_other"
 )
 
-// reservedOps is the number of operations of the maximum size that a tally reserves for the line that fills the
-// batch, and for the totals. A line updates four totals, six counters and two sets of the history, and its list of months.
+// reservedOps is the number of operations of the maximum size that a tally reserves for the line
+// that fills the batch, and for the totals. A line updates four totals, six counters and two sets
+// of the history, and its list of months.
 const reservedOps = 4 + 6 + 2*2 + 1 + 6
 
 // statusNames holds the names that a status code is counted under.
@@ -82,11 +83,12 @@ type tally struct {
 // newTally returns an empty tally for a batch that also holds the operations in position.
 func newTally(cfg *Config, c *calendar, position []client.Op, paths map[string]struct{}) *tally {
 	t := &tally{
-		ops: metering.NewTally(&c.Calendar, &c.retention), zone: cmp.Or(cfg.LogTimeZone, c.Location), closedBefore: c.ClosedBefore,
-		paths: paths, maxPaths: cfg.MaxPaths,
+		ops: metering.NewTally(&c.Calendar, &c.retention), zone: cmp.Or(cfg.LogTimeZone, c.Location),
+		closedBefore: c.ClosedBefore, paths: paths, maxPaths: cfg.MaxPaths,
 	}
 	overhead := store.MaxEncodedOpSize(&store.Op{Tenant: c.Tenant, Options: new(store.Options)})
-	t.maxBytes = limit.ShardBatchBytes - store.MaxEncodedGroupSize(&store.Group{}) - reservedOps*(overhead+naming.MaxHiddenBytes)
+	t.maxBytes = limit.ShardBatchBytes - store.MaxEncodedGroupSize(&store.Group{}) -
+		reservedOps*(overhead+naming.MaxHiddenBytes)
 	for _, op := range position {
 		t.maxBytes -= overhead + len(op.Name) + len(op.Member)
 	}

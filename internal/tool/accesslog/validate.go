@@ -133,7 +133,8 @@ func (im *importer) checkSample(records []record) *formatError {
 	if !im.cfg.AllowUnparsed && (requests == 0 || isMostlyMalformed) {
 		example := cmp.Or(firstMalformed, firstInBanner, &records[0])
 		return &formatError{
-			problem: fmt.Sprintf("%d of %d sampled lines are not requests in the expected format", len(records)-requests, len(records)),
+			problem: fmt.Sprintf("%d of %d sampled lines are not requests in the expected format",
+				len(records)-requests, len(records)),
 			example: example.line, fix: im.suggestFormat(example), lines: malformed - banner,
 		}
 	}
@@ -181,7 +182,8 @@ func (im *importer) suggestField(f field, r *record) string {
 		fix = fmt.Sprintf("use --field %s=%s", fieldNames[f], cmp.Or(guess, "KEY"))
 	}
 	switch {
-	case f.isRequired() && im.cfg.AllowUnparsed, !chosenByUser && guess == "" && (f.isRequired() || f == fieldTime || !present):
+	case f.isRequired() && im.cfg.AllowUnparsed, !chosenByUser && guess == "" &&
+		(f.isRequired() || f == fieldTime || !present):
 		return ""
 	case f.isRequired():
 		return fix + ", or use --allow-unparsed to count the lines as they are"

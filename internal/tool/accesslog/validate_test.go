@@ -112,7 +112,9 @@ func TestToleratedLines(t *testing.T) {
 		log                string
 		requests, unparsed int64
 	}{
-		"short run":        {requestLines(0, 200) + strings.Repeat("junk\n", maxMalformedRun-1) + requestLines(0, 1), 201, maxMalformedRun - 1},
+		"short run": {
+			requestLines(0, 200) + strings.Repeat("junk\n", maxMalformedRun-1) + requestLines(0, 1), 201, maxMalformedRun - 1,
+		},
 		"banner":           {strings.Repeat("welcome\n", 40) + requestLines(0, 2), 2, 40},
 		"no valid request": {`192.0.2.1 - - [t] "\x16\x03" - 10` + "\n", 1, 0},
 		"error log":        {strings.Repeat("2026/10/14 10:06:35 [error] 7#7: failed\n", 500) + requestLines(0, 1), 1, 500},

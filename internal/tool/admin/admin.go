@@ -1,4 +1,5 @@
-// Package admin calls the parts of the HTTP API that only Quipu's own tools need, and that package client therefore omits.
+// Package admin calls the parts of the HTTP API that only Quipu's own tools need, and that package
+// client therefore omits.
 package admin
 
 import (

@@ -181,7 +181,8 @@ func (s *simulation) runScenario(ctx context.Context) (*Report, error) {
 		return nil, err
 	}
 	s.state.setPhase(phaseLoad)
-	s.state.logf(eventInfo, "sending %d writes per second with request IDs, dropping %d%% of responses", s.Rate, s.DropPercent)
+	s.state.logf(eventInfo, "sending %d writes per second with request IDs, dropping %d%% of responses",
+		s.Rate, s.DropPercent)
 
 	// Canceling loadCtx stops new writes and faults. Canceling ctx also aborts those in flight.
 	loadCtx, stopLoad := context.WithTimeout(ctx, s.Duration)

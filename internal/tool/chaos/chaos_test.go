@@ -90,8 +90,12 @@ func TestCheck(t *testing.T) {
 				return err
 			}
 			for _, err := range []error{
-				blog.track(&blog.adds[0], func() error { return send(client.Op{Kind: client.KindAdd, Name: counterName(0), Value: quipu.Int(1)}) }),
-				blog.track(&blog.items[1], func() error { return send(client.Op{Kind: client.KindAddItem, Name: setName, Member: itemName(1)}) }),
+				blog.track(&blog.adds[0], func() error {
+					return send(client.Op{Kind: client.KindAdd, Name: counterName(0), Value: quipu.Int(1)})
+				}),
+				blog.track(&blog.items[1], func() error {
+					return send(client.Op{Kind: client.KindAddItem, Name: setName, Member: itemName(1)})
+				}),
 			} {
 				if err != nil {
 					t.Fatal(err)
@@ -126,7 +130,8 @@ func TestLoad(t *testing.T) {
 	// Canceling loadCtx stops new writes, but lets those in flight finish.
 	loadCtx, stopLoad := context.WithCancel(t.Context())
 	l.start(t.Context(), loadCtx)
-	// The load does not wait for responses. On a slow machine, waiting for acknowledgments would let it overload the server.
+	// The load does not wait for responses. On a slow machine, waiting for acknowledgments would let
+	// it overload the server.
 	poll.Until(t, "200 writes", func() bool { return l.sample().Sent >= 200 })
 	stopLoad()
 	l.generator.Wait()
@@ -255,7 +260,9 @@ func TestPeerNetwork(t *testing.T) {
 func TestDraw(t *testing.T) {
 	snap := snapshot{Phase: phaseLoad, Tenants: make([]tenantTotals, 3), Rates: make([]int, maxRates)}
 	for i := range clusterSize {
-		snap.Nodes = append(snap.Nodes, nodeStatus{Name: fmt.Sprintf("n%d", i+1), Role: "leader", State: "ready", Fault: "partitioned"})
+		snap.Nodes = append(snap.Nodes, nodeStatus{
+			Name: fmt.Sprintf("n%d", i+1), Role: "leader", State: "ready", Fault: "partitioned",
+		})
 	}
 	for i := range snap.Rates {
 		snap.Rates[i] = i
@@ -269,7 +276,8 @@ func TestDraw(t *testing.T) {
 		if width > max(1, size.width) || height > max(1, size.height) {
 			t.Errorf("got a view of %d × %d, want at most %d × %d", width, height, size.width, size.height)
 		}
-		if size.height >= 24 && (height != size.height || !strings.Contains(text, "quipu simulate") || !strings.Contains(text, "ctrl+c")) {
+		if size.height >= 24 &&
+			(height != size.height || !strings.Contains(text, "quipu simulate") || !strings.Contains(text, "ctrl+c")) {
 			t.Errorf("%d × %d: got\n%s\nwant the full height, with title and key help", size.width, size.height, text)
 		}
 	}

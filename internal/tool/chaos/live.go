@@ -119,7 +119,9 @@ func (l liveView) title() string {
 }
 
 func (l liveView) nodeTable() []string {
-	lines := []string{dimStyle.Render(fmt.Sprintf("%-6s %-8s %-10s %8s %9s  %s", "NODE", "ROLE", "STATE", "PID", "RESTARTS", "FAULT"))}
+	lines := []string{
+		dimStyle.Render(fmt.Sprintf("%-6s %-8s %-10s %8s %9s  %s", "NODE", "ROLE", "STATE", "PID", "RESTARTS", "FAULT")),
+	}
 	for _, n := range l.snap.Nodes {
 		style := okStyle
 		switch {
@@ -133,7 +135,8 @@ func (l liveView) nodeTable() []string {
 			pid = fmt.Sprint(n.PID)
 		}
 		state := style.Render(fmt.Sprintf("%-10s", n.State))
-		lines = append(lines, fmt.Sprintf("%-6s %-8s %s %8s %9d  %s", n.Name, n.Role, state, pid, n.Restarts, faultStyle.Render(n.Fault)))
+		lines = append(lines,
+			fmt.Sprintf("%-6s %-8s %s %8s %9d  %s", n.Name, n.Role, state, pid, n.Restarts, faultStyle.Render(n.Fault)))
 	}
 	return lines
 }
@@ -149,7 +152,8 @@ func (l liveView) tenantTable() []string {
 func (l liveView) metricLines() []string {
 	m := l.snap.Metrics
 	return []string{
-		fmt.Sprintf("%s    sent %s  acknowledged %s", boldStyle.Render(m.formatRate()), humanize.Comma(m.Sent), humanize.Comma(m.Acknowledged)),
+		fmt.Sprintf("%s    sent %s  acknowledged %s",
+			boldStyle.Render(m.formatRate()), humanize.Comma(m.Sent), humanize.Comma(m.Acknowledged)),
 		fmt.Sprintf("responses dropped %s  retries %s  longest outage %s  max latency %s",
 			humanize.Comma(m.Dropped), humanize.Comma(m.Retries),
 			supervisor.FormatDuration(m.LongestOutage), supervisor.FormatDuration(m.MaxLatency)),

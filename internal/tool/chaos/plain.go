@@ -21,7 +21,8 @@ func newPlainRenderer(w io.Writer, abort func()) func(snapshot) {
 		eventsPrinted = snap.TotalEvents
 		if snap.Phase == phaseLoad && snap.Elapsed >= nextStatusAt {
 			nextStatusAt = snap.Elapsed + time.Second
-			text += fmt.Sprintf("%s  %s  %s  %s\n", formatElapsed(snap.Elapsed), snap.formatNodes(), snap.Metrics.formatRate(), snap.formatTenants())
+			text += fmt.Sprintf("%s  %s  %s  %s\n",
+				formatElapsed(snap.Elapsed), snap.formatNodes(), snap.Metrics.formatRate(), snap.formatTenants())
 		}
 		if _, err := io.WriteString(w, text); err != nil {
 			abort()

@@ -40,7 +40,8 @@ func (r *Report) String() string {
 	if r.LastError != "" {
 		fmt.Fprintf(&b, "last error    %s\n", r.LastError)
 	}
-	fmt.Fprintf(&b, "latency       p50 %.3f ms  p90 %.3f  p99 %.3f  p99.9 %.3f  max %.3f\n", r.P50Ms, r.P90Ms, r.P99Ms, r.P999Ms, r.MaxMs)
+	fmt.Fprintf(&b, "latency       p50 %.3f ms  p90 %.3f  p99 %.3f  p99.9 %.3f  max %.3f\n",
+		r.P50Ms, r.P90Ms, r.P99Ms, r.P999Ms, r.MaxMs)
 	fmt.Fprintf(&b, "counted       %d\n", r.Counted)
 	return b.String()
 }

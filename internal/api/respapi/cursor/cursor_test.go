@@ -74,7 +74,9 @@ func TestAnyNode(t *testing.T) {
 		for _, table := range c.tables {
 			checkResolve(t, table, scan, cursor, node)
 			checkResolve(t, table, scan, cursor+numTags, "")
-			for _, other := range []Scan{{"other", "set"}, {"tenant", "other"}, {"tenant", ""}, {"set", "tenant"}, {"tenantset", ""}} {
+			for _, other := range []Scan{
+				{"other", "set"}, {"tenant", "other"}, {"tenant", ""}, {"set", "tenant"}, {"tenantset", ""},
+			} {
 				checkResolve(t, table, other, cursor, "")
 			}
 		}

@@ -67,7 +67,8 @@ func FuzzParse(f *testing.F) {
 		}
 		got, m, err := new(Parser).Parse(append(data[:n:n], "more"...), nil, true)
 		if err != nil || m != n || len(got) != len(args) {
-			t.Fatalf("with trailing data: got %d arguments, %d bytes, error %v; want %d, %d, nil", len(got), m, err, len(args), n)
+			t.Fatalf("with trailing data: got %d arguments, %d bytes, error %v; want %d, %d, nil",
+				len(got), m, err, len(args), n)
 		}
 	})
 }

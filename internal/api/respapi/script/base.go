@@ -48,7 +48,8 @@ func (vm *VM) baseError() int {
 	return 0
 }
 
-// try calls a function in protected mode. It pushes true and the results, or returns the error value. It never catches a stop.
+// try calls a function in protected mode. It pushes true and the results, or returns the error
+// value. It never catches a stop.
 func (vm *VM) try(function lua.LValue, args ...lua.LValue) (thrown lua.LValue) {
 	if vm.depth > maxProtectDepth {
 		vm.fail("stack overflow (more than %d nested protected calls)", maxProtectDepth)

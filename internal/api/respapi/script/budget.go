@@ -7,8 +7,9 @@ import (
 	lua "github.com/yuin/gopher-lua"
 )
 
-// MaxSteps is the default and maximum budget of a run. A step is one Lua instruction, or other work that takes at most about 30 ns
-// or allocates about 8 bytes. BenchmarkRunaway measures the time and memory of a whole budget for each kind of work.
+// MaxSteps is the default and maximum budget of a run. A step is one Lua instruction, or other work
+// that takes at most about 30 ns or allocates about 8 bytes. BenchmarkRunaway measures the time and
+// memory of a whole budget for each kind of work.
 const MaxSteps = 1_500_000
 
 // Costs in steps.
@@ -38,8 +39,8 @@ const (
 	maxIndexChain   = 100      // __index or __newindex tables visited by one access, as in Lua 5.1
 )
 
-// charge takes steps from the budget, and stops the script if too few remain. Callers charge before they do the work, unless the
-// work is bounded by a small constant or by an earlier charge.
+// charge takes steps from the budget, and stops the script if too few remain. Callers charge before
+// they do the work, unless the work is bounded by a small constant or by an earlier charge.
 func (vm *VM) charge(steps int) {
 	vm.stepsLeft -= steps
 	if vm.stepsLeft < 0 {
@@ -51,8 +52,8 @@ func (vm *VM) chargeAlloc(bytes int) { vm.charge(stringSteps + bytes/bytesPerSte
 
 func (vm *VM) chargeScan(bytes int) { vm.charge(bytes / bytesPerStep) }
 
-// chargeClosure charges for a new closure. gopher-lua keeps a thread's open upvalues in a list, which it scans for each new upvalue
-// and at each return, so a long list also raises the cost of all later instructions.
+// chargeClosure charges for a new closure. gopher-lua keeps a thread's open upvalues in a list, which it scans
+// for each new upvalue and at each return, so a long list also raises the cost of all later instructions.
 func (vm *VM) chargeClosure(f *lua.LFunction) {
 	vm.charge((1 + len(f.Upvalues)) * (closureSteps + len(vm.openUpvalues)/2))
 	vm.openUpvalues = slices.DeleteFunc(vm.openUpvalues, (*lua.Upvalue).IsClosed)

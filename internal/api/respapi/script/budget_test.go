@@ -26,44 +26,48 @@ const indexChain = `local o = {f=type} for i = 1, 90 do o = setmetatable({}, {__
 
 // runaways has a script for each kind of work. Each would run, or allocate, without end or nearly so.
 var runaways = map[string]string{
-	"loop":             `while true do end`,
-	"arithmetic":       `local x = 0.5 while true do x = -(x * 1.5 + 1000) / 1.5 end`,
-	"globals":          `while true do local a, b, c, d = math.pi, redis.call, KEYS[1], string.len end`,
-	"tail calls":       `local function f() return f() end f()`,
-	"many registers":   `local function f() if f == 1 then local ` + sequence("v%d", 190, ",") + ` end end while true do f() end`,
-	"caught stop":      `while true do pcall(function() while true do end end) end`,
-	"handled stop":     `local function f() while true do end end xpcall(f, f) return 1`,
-	"pcall":            forever(``, `pcall(type, 1)`),
-	"errors":           forever(`local function f() return nil < 1 end`, `pcall(f) pcall(math.floor)`),
-	"long errors":      forever(``, `pcall(assert, false, s) pcall(error, s)`),
-	"stack overflow":   forever(`local function f() f() end`, `pcall(f)`),
-	"Go recursion":     forever(`local function f() ('a'):gsub('a', f) end`, `pcall(f)`),
-	"metamethods":      forever(`local function f(a) return a + 1 end local o = setmetatable({}, {__add=f})`, `pcall(f, o)`),
-	"pcall recursion":  `local function f() pcall(f) pcall(f) pcall(f) end f()`,
-	"closures":         forever(``, `t[i] = function() return i, x end`),
-	"open upvalues":    upvalues(`while true do f(-1) end`),
-	"new upvalues":     upvalues(`while true do local g = function() return ` + sequence("v%d", 50, ",") + ` end end`),
-	"varargs":          `local function f(...) return f(...) end f(unpack({}, 1, 5000))`,
-	"results":          forever(`local function f(n) if n == 0 then return unpack(t) end return 1, f(n - 1) end`, `f(190)`),
-	"doubling":         `local s = 'x' while true do s = s .. s end`,
-	"concatenation":    forever(``, `x = i .. ':' .. i / 7`),
-	"comparison":       forever(``, `x = s < s2 or s == s2`),
-	"long keys":        forever(`for i = 1, 20 do t['k' .. i] = 1 end`, `t[s] = t[s2]`),
-	"coercion":         forever(``, `x = '1' + i`),
-	"hard numbers":     forever(``, `x = tonumber('4.9e-324')`),
-	"long numbers":     forever(`s = '0.' .. ('0'):rep(320) .. ('7'):rep(400)`, `x = tonumber(s)`),
-	"not numbers":      forever(``, `x = tonumber('a') or tonumber(s, 2)`),
-	"modulo":           forever(``, `x = 1e308 % 3 + math.fmod(1e308, 3e-300)`),
-	"powers":           forever(``, `x = 1.0000001 ^ 1234567890123.5 + math.sin(1e300)`),
-	"new tables":       forever(``, `x = {x}`),
-	"new records":      forever(``, `x = {a=x, [0]=1}`),
-	"array growth":     forever(``, `t[#t + 1] = i`),
-	"sparse growth":    forever(``, `t[i * 1e4] = i`),
-	"hash growth":      forever(``, `t['k' .. i] = i`),
-	"index chain":      forever(indexChain, `x = o.x o.y = nil o:f()`),
-	"deleted keys":     forever(`t = {} for i = 1, 5000 do t[-i] = 1 t[-i] = nil end`, `next(t)`),
-	"deleted ahead":    forever(`t = {a=1} for i = 1, 3000 do t[-i] = 1 t[-i] = nil end t.b = 1`, `next(t, 'a')`),
-	"deleted strings":  forever(`t = {} for i = 1, 20 do t[i .. 'k'] = 1 t[s:sub(i)] = 1 t[s:sub(i)] = nil end`, `table.maxn(t)`),
+	"loop":       `while true do end`,
+	"arithmetic": `local x = 0.5 while true do x = -(x * 1.5 + 1000) / 1.5 end`,
+	"globals":    `while true do local a, b, c, d = math.pi, redis.call, KEYS[1], string.len end`,
+	"tail calls": `local function f() return f() end f()`,
+	"many registers": `local function f() if f == 1 then local ` + sequence("v%d", 190, ",") +
+		` end end while true do f() end`,
+	"caught stop":    `while true do pcall(function() while true do end end) end`,
+	"handled stop":   `local function f() while true do end end xpcall(f, f) return 1`,
+	"pcall":          forever(``, `pcall(type, 1)`),
+	"errors":         forever(`local function f() return nil < 1 end`, `pcall(f) pcall(math.floor)`),
+	"long errors":    forever(``, `pcall(assert, false, s) pcall(error, s)`),
+	"stack overflow": forever(`local function f() f() end`, `pcall(f)`),
+	"Go recursion":   forever(`local function f() ('a'):gsub('a', f) end`, `pcall(f)`),
+	"metamethods": forever(`local function f(a) return a + 1 end local o = setmetatable({}, {__add=f})`,
+		`pcall(f, o)`),
+	"pcall recursion": `local function f() pcall(f) pcall(f) pcall(f) end f()`,
+	"closures":        forever(``, `t[i] = function() return i, x end`),
+	"open upvalues":   upvalues(`while true do f(-1) end`),
+	"new upvalues":    upvalues(`while true do local g = function() return ` + sequence("v%d", 50, ",") + ` end end`),
+	"varargs":         `local function f(...) return f(...) end f(unpack({}, 1, 5000))`,
+	"results": forever(`local function f(n) if n == 0 then return unpack(t) end return 1, f(n - 1) end`,
+		`f(190)`),
+	"doubling":      `local s = 'x' while true do s = s .. s end`,
+	"concatenation": forever(``, `x = i .. ':' .. i / 7`),
+	"comparison":    forever(``, `x = s < s2 or s == s2`),
+	"long keys":     forever(`for i = 1, 20 do t['k' .. i] = 1 end`, `t[s] = t[s2]`),
+	"coercion":      forever(``, `x = '1' + i`),
+	"hard numbers":  forever(``, `x = tonumber('4.9e-324')`),
+	"long numbers":  forever(`s = '0.' .. ('0'):rep(320) .. ('7'):rep(400)`, `x = tonumber(s)`),
+	"not numbers":   forever(``, `x = tonumber('a') or tonumber(s, 2)`),
+	"modulo":        forever(``, `x = 1e308 % 3 + math.fmod(1e308, 3e-300)`),
+	"powers":        forever(``, `x = 1.0000001 ^ 1234567890123.5 + math.sin(1e300)`),
+	"new tables":    forever(``, `x = {x}`),
+	"new records":   forever(``, `x = {a=x, [0]=1}`),
+	"array growth":  forever(``, `t[#t + 1] = i`),
+	"sparse growth": forever(``, `t[i * 1e4] = i`),
+	"hash growth":   forever(``, `t['k' .. i] = i`),
+	"index chain":   forever(indexChain, `x = o.x o.y = nil o:f()`),
+	"deleted keys":  forever(`t = {} for i = 1, 5000 do t[-i] = 1 t[-i] = nil end`, `next(t)`),
+	"deleted ahead": forever(`t = {a=1} for i = 1, 3000 do t[-i] = 1 t[-i] = nil end t.b = 1`, `next(t, 'a')`),
+	"deleted strings": forever(`t = {} for i = 1, 20 do t[i .. 'k'] = 1 t[s:sub(i)] = 1 t[s:sub(i)] = nil end`,
+		`table.maxn(t)`),
 	"holes":            forever(`for i = 1, 5000 do t[i] = nil end`, `x = #t next(t) t[1] = 1 table.remove(t)`),
 	"pairs":            forever(``, `for k in pairs(t) do end for k in ipairs(t) do end`),
 	"insert":           forever(``, `table.insert(t, 1, i)`),
@@ -106,7 +110,8 @@ var runaways = map[string]string{
 // upvalues runs a statement below 40 calls that each have 50 open upvalues.
 func upvalues(statement string) string {
 	names := sequence("v%d", 50, ",")
-	return `local function f(n) if n < 0 then return end local ` + names + ` local g = function() return ` + names + ` end ` +
+	return `local function f(n) if n < 0 then return end local ` + names +
+		` local g = function() return ` + names + ` end ` +
 		`if n > 0 then f(n - 1) end ` + statement + ` end f(40)`
 }
 
@@ -147,7 +152,8 @@ func TestRunawaysAreStopped(t *testing.T) {
 		var reply string
 		var outcome Outcome
 		bytes := allocated(func() { reply, outcome = eval(vm, source, Request{MaxSteps: limit}) })
-		if want := (Outcome{Failed: true, Stopped: true, Steps: limit}); outcome != want || !strings.Contains(reply, "exceeded the limit") {
+		want := (Outcome{Failed: true, Stopped: true, Steps: limit})
+		if outcome != want || !strings.Contains(reply, "exceeded the limit") {
 			t.Errorf("%s: got %.200q, %+v, want %+v", name, reply, outcome, want)
 		}
 		if bytes > maxAllocatedBytes {
@@ -185,10 +191,14 @@ func TestCompileBombsAreRejected(t *testing.T) {
 // TestLargeScriptsRun checks that the limits leave room for scripts much larger than those of rate limiters.
 func TestLargeScriptsRun(t *testing.T) {
 	for source, want := range map[string]string{
-		"local n = 0\n" + sequence("if redis.call('ECHO', %[1]d) == '%[1]d' then n = n + 1 end", 500, "\n") + " return n": ":500\r\n",
-		"return #{" + sequence("'v%d'", 1000, ",") + "}":                                                                  ":1000\r\n",
-		"local n = 0 for i = 1, 100000 do n = n + i end return n":                                                         ":5000050000\r\n",
-		"local t = {} for i = 1, 4000 do t[i] = redis.call('ECHO', 'key:' .. i) end return #t":                            ":4000\r\n",
+		"local n = 0\n" + sequence("if redis.call('ECHO', %[1]d) == '%[1]d' then n = n + 1 end", 500, "\n") +
+			" return n": ":500\r\n",
+		"return #{" + sequence("'v%d'",
+			1000, ",") + "}": ":1000\r\n",
+		"local n = 0 for i = 1, " +
+			"100000 do n = n + i end return n": ":5000050000\r\n",
+		"local t = {} for i = 1, 4000 do t[i] = redis.call('ECHO', 'key:' .. " +
+			"i) end return #t": ":4000\r\n",
 	} {
 		if got, _ := eval(NewVM(), source, Request{}); got != want {
 			t.Errorf("%.80s: got %q, want %q", source, got, want)

@@ -7,7 +7,8 @@ import (
 	lua "github.com/yuin/gopher-lua"
 )
 
-// A builtin is a Lua function implemented in Go. It reads its arguments from vm.l, pushes its results and returns their number.
+// A builtin is a Lua function implemented in Go. It reads its arguments from vm.l, pushes its
+// results and returns their number.
 type builtin func(vm *VM) int
 
 // A library maps names to builtins.
@@ -18,8 +19,9 @@ type constants map[string]lua.LValue
 
 const readOnlyMessage = "Attempt to modify a readonly table"
 
-// newEnvironment creates the globals and returns the table in which compiled code looks up global names. That table holds only the
-// operators, so every assignment to a global reaches its __newindex. Scripts cannot obtain it.
+// newEnvironment creates the globals and returns the table in which compiled code looks up global
+// names. That table holds only the operators, so every assignment to a global reaches its
+// __newindex. Scripts cannot obtain it.
 func (vm *VM) newEnvironment() *lua.LTable {
 	stringTable := vm.newLibrary(stringLibrary, nil)
 	vm.stringMeta = vm.newLibrary(nil, constants{"__index": stringTable})
@@ -36,7 +38,9 @@ func (vm *VM) newEnvironment() *lua.LTable {
 		"cjson":    vm.newLibrary(jsonLibrary, constants{"null": vm.jsonNull}),
 	})
 	vm.globals.RawSetString("_G", vm.globals)
-	vm.globals.Metatable = vm.newLibrary(library{"__index": func(vm *VM) int { return vm.failMissingGlobal(vm.l.Get(2)) }}, nil)
+	vm.globals.Metatable = vm.newLibrary(library{"__index": func(vm *VM) int {
+		return vm.failMissingGlobal(vm.l.Get(2))
+	}}, nil)
 	vm.next = vm.globals.RawGetString("next")
 	vm.nextElement = vm.newFunction("ipairs", (*VM).baseNextElement)
 

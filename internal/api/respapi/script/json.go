@@ -15,7 +15,9 @@ var jsonLibrary = library{"encode": (*VM).jsonEncode, "decode": (*VM).jsonDecode
 
 // jsonEscapes escapes the same bytes as cjson, and leaves all others unchanged, even invalid UTF-8.
 var jsonEscapes = func() *strings.Replacer {
-	pairs := []string{`"`, `\"`, `\`, `\\`, "/", `\/`, "\b", `\b`, "\f", `\f`, "\n", `\n`, "\r", `\r`, "\t", `\t`, "\x7f", `\u007f`}
+	pairs := []string{
+		`"`, `\"`, `\`, `\\`, "/", `\/`, "\b", `\b`, "\f", `\f`, "\n", `\n`, "\r", `\r`, "\t", `\t`, "\x7f", `\u007f`,
+	}
 	for c := range ' ' {
 		pairs = append(pairs, string(c), fmt.Sprintf(`\u%04x`, c)) // earlier pairs take precedence
 	}

@@ -65,7 +65,8 @@ func parseNumber(s string) (x float64, ok bool) {
 
 func hasHexPrefix(s string) bool { return strings.HasPrefix(s, "0x") || strings.HasPrefix(s, "0X") }
 
-// parseSteps is the cost of parseNumber. Long numbers and three-digit exponents can need arbitrary-precision arithmetic.
+// parseSteps is the cost of parseNumber. Long numbers and three-digit exponents can need
+// arbitrary-precision arithmetic.
 func parseSteps(s string) int {
 	steps := 8 + len(s)/2
 	if len(s) > 15 {

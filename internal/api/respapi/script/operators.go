@@ -26,8 +26,8 @@ var operators = library{
 	"(compared)": func(vm *VM) int { vm.chargeCompare(vm.l.Get(1)); return 1 },
 }
 
-// setTypeMetatables installs hidden metamethods for all types but tables. gopher-lua tries them before its own conversion of strings
-// to numbers, which reads "010" as 8, and before its own error messages.
+// setTypeMetatables installs hidden metamethods for all types but tables. gopher-lua tries them before
+// its own conversion of strings to numbers, which reads "010" as 8, and before its own error messages.
 func (vm *VM) setTypeMetatables(stringTable *lua.LTable) {
 	methods := library{
 		"__add":  arithmetic("__add", func(a, b float64) float64 { return a + b }),
@@ -81,7 +81,8 @@ func arithmetic(event string, apply func(a, b float64) float64) builtin {
 	}
 }
 
-// modulo follows the definition in the Lua 5.1 manual. The conversion prevents a fused multiply-add, which rounds differently.
+// modulo follows the definition in the Lua 5.1 manual. The conversion prevents a fused
+// multiply-add, which rounds differently.
 func modulo(a, b float64) float64 { return a - float64(math.Floor(a/b)*b) }
 
 func (vm *VM) opNegate() int {
@@ -163,8 +164,9 @@ func (vm *VM) chargeCompare(v lua.LValue) {
 	}
 }
 
-// resolve follows the __index or __newindex tables of an object. It returns the first table that has the key or has no such
-// metamethod, with the key's value, or else the first object whose metamethod is a function, with that function.
+// resolve follows the __index or __newindex tables of an object. It returns the first table that
+// has the key or has no such metamethod, with the key's value, or else the first object whose
+// metamethod is a function, with that function.
 func (vm *VM) resolve(object, key lua.LValue, event string) (owner, value lua.LValue, method *lua.LFunction) {
 	for range maxIndexChain {
 		t, isTable := object.(*lua.LTable)
@@ -228,7 +230,8 @@ func (vm *VM) opReceiver() int {
 	return vm.results(vm.l.Get(1))
 }
 
-// tableUnderConstruction returns the first argument of opElements or opFields, which is nil in a constructor's first call.
+// tableUnderConstruction returns the first argument of opElements or opFields, which is nil in a
+// constructor's first call.
 func (vm *VM) tableUnderConstruction(elements int) *lua.LTable {
 	if t, ok := vm.l.Get(1).(*lua.LTable); ok {
 		return t
@@ -236,7 +239,8 @@ func (vm *VM) tableUnderConstruction(elements int) *lua.LTable {
 	return vm.newTable(elements)
 }
 
-// opElements adds list elements to a table. Its arguments are the table, the number of earlier elements, and the elements.
+// opElements adds list elements to a table. Its arguments are the table, the number of earlier
+// elements, and the elements.
 func (vm *VM) opElements() int {
 	count, offset := vm.l.GetTop()-2, vm.intArg(2)
 	t := vm.tableUnderConstruction(count)

@@ -58,8 +58,8 @@ func (m *matcher) match(pattern string, i int) (end int) {
 	return i
 }
 
-// matchItem matches the first item of a pattern at offset i. It returns the rest of the pattern and the new offset, or noMatch. An
-// item that can backtrack matches the rest of the pattern too.
+// matchItem matches the first item of a pattern at offset i. It returns the rest of the pattern and
+// the new offset, or noMatch. An item that can backtrack matches the rest of the pattern too.
 func (m *matcher) matchItem(pattern string, i int) (rest string, end int) {
 	switch {
 	case pattern[0] == '(':

@@ -21,10 +21,12 @@ const (
 	maxOperatorArgs = 40 // table fields in one call; each needs one of a function's 200 registers
 )
 
-// A rewriter transforms a syntax tree so that gopher-lua runs it correctly and at a bounded cost per instruction. The names that it
-// introduces contain parentheses, so they cannot collide with a script's names. It reports errors by panicking.
+// A rewriter transforms a syntax tree so that gopher-lua runs it correctly and at a bounded cost
+// per instruction. The names that it introduces contain parentheses, so they cannot collide with a
+// script's names. It reports errors by panicking.
 type rewriter struct {
-	// hasMetatables is false if the script cannot reach setmetatable, so that no field access can follow a long chain of __index tables.
+	// hasMetatables is false if the script cannot reach setmetatable, so that no field access can
+	// follow a long chain of __index tables.
 	hasMetatables bool
 
 	line      int // of the node being rewritten
@@ -134,8 +136,9 @@ func (r *rewriter) stmt(stmt ast.Stmt) ast.Stmt {
 	return stmt
 }
 
-// assignment evaluates all operands into new locals, and then assigns them from right to left, as Lua does. gopher-lua computes
-// directly into the targets, which breaks "a, b = b, a" and "a = f(a) and a + 1", among others.
+// assignment evaluates all operands into new locals, and then assigns them from right to left, as
+// Lua does. gopher-lua computes directly into the targets, which breaks "a, b = b, a" and "a = f(a)
+// and a + 1", among others.
 func (r *rewriter) assignment(targets, values []ast.Expr) ast.Stmt {
 	var operandNames, valueNames []string
 	var operands []ast.Expr
@@ -153,7 +156,8 @@ func (r *rewriter) assignment(targets, values []ast.Expr) ast.Stmt {
 		}
 		operandNames = append(operandNames, object, key)
 		operands = append(operands, r.expr(field.Object), r.expr(field.Key))
-		stores = append(stores, at(r, &ast.FuncCallStmt{Expr: r.operator("(set)", r.idents([]string{object, key, value})...)}))
+		stores = append(stores,
+			at(r, &ast.FuncCallStmt{Expr: r.operator("(set)", r.idents([]string{object, key, value})...)}))
 	}
 	slices.Reverse(stores)
 	evaluate := r.local(append(operandNames, valueNames...), append(operands, r.exprs(values)...)...)
@@ -193,11 +197,14 @@ func (r *rewriter) loop(loop ast.Stmt) ast.Stmt {
 	if r.functions == functions {
 		return loop
 	}
-	// "break" leaves the upvalues of nested blocks open. They are closed by an enclosing block that has an upvalue of its own.
+	// "break" leaves the upvalues of nested blocks open. They are closed by an enclosing block that
+	// has an upvalue of its own.
 	r.charge(functionSteps)
 	anchor := []string{"(anchor)"}
-	capture := at(r, &ast.FunctionExpr{ParList: &ast.ParList{}, Stmts: []ast.Stmt{at(r, &ast.ReturnStmt{Exprs: r.idents(anchor)})}})
-	unreachable := at(r, &ast.IfStmt{Condition: at(r, &ast.FalseExpr{}), Then: []ast.Stmt{r.local([]string{"(unused)"}, capture)}})
+	capture := at(r,
+		&ast.FunctionExpr{ParList: &ast.ParList{}, Stmts: []ast.Stmt{at(r, &ast.ReturnStmt{Exprs: r.idents(anchor)})}})
+	unreachable := at(r,
+		&ast.IfStmt{Condition: at(r, &ast.FalseExpr{}), Then: []ast.Stmt{r.local([]string{"(unused)"}, capture)}})
 	return r.do(r.local(anchor), unreachable, loop)
 }
 
@@ -326,7 +333,8 @@ func (r *rewriter) table(fields []*ast.Field) ast.Expr {
 	return table
 }
 
-// isDirectKey reports whether gopher-lua itself can read a key correctly and in constant time. See hole for integer keys.
+// isDirectKey reports whether gopher-lua itself can read a key correctly and in constant time. See
+// hole for integer keys.
 func (r *rewriter) isDirectKey(key ast.Expr) bool {
 	_, isString := key.(*ast.StringExpr)
 	return isString && !r.hasMetatables && isShortLiteral(key)

@@ -1,15 +1,18 @@
-// Package script runs Lua 5.1 scripts in a sandbox, with the libraries, conversions and error replies of Redis 7.0. It knows nothing
-// about commands: a Host executes them.
+// Package script runs Lua 5.1 scripts in a sandbox, with the libraries, conversions and error
+// replies of Redis 7.0. It knows nothing about commands: a Host executes them.
 //
-// The interpreter is gopher-lua, which neither limits a script nor matches Lua 5.1 exactly. Three measures close the gap:
+// The interpreter is gopher-lua, which neither limits a script nor matches Lua 5.1 exactly. Three
+// measures close the gap:
 //
-//  1. Every run has a budget of steps that bounds both time and memory (budget.go). It does not depend on the clock, so a script
-//     cannot fail because the machine is busy.
-//  2. Compile rewrites the syntax tree (rewrite.go). Operators whose cost depends on their operands become calls of Go functions
-//     that charge steps (operators.go), and constructs that gopher-lua miscompiles become simpler ones.
-//  3. The libraries are implemented here. gopher-lua's pattern matcher cannot be interrupted, and its table functions assume another
-//     layout (table.go). Many of its other functions return wrong results: tonumber("1e3") is nil, math.floor("010") is 8, and
-//     string.format is fmt.Sprintf. The rest call Go's standard library, so wrapping them would take as much code as replacing them.
+//  1. Every run has a budget of steps that bounds both time and memory (budget.go). It does not
+//     depend on the clock, so a script cannot fail because the machine is busy.
+//  2. Compile rewrites the syntax tree (rewrite.go). Operators whose cost depends on their operands
+//     become calls of Go functions that charge steps (operators.go), and constructs that gopher-lua
+//     miscompiles become simpler ones.
+//  3. The libraries are implemented here. gopher-lua's pattern matcher cannot be interrupted, and
+//     its table functions assume another layout (table.go). Many of its other functions return wrong
+//     results: tonumber("1e3") is nil, math.floor("010") is 8, and string.format is fmt.Sprintf. The
+//     rest call Go's standard library, so wrapping them would take as much code as replacing them.
 //
 // The package uses only gopher-lua's public API.
 package script
@@ -50,8 +53,8 @@ func SHA(source string) string {
 	return hex.EncodeToString(sum[:])
 }
 
-// Compile compiles a script. The text of an error is a one-line error reply that starts with "ERR". A failed compilation can take
-// as long as MaxSteps steps.
+// Compile compiles a script. The text of an error is a one-line error reply that starts with "ERR".
+// A failed compilation can take as long as MaxSteps steps.
 func Compile(source string) (*Script, error) {
 	if len(source) > MaxSourceBytes {
 		return nil, fmt.Errorf("ERR script has %d bytes, the limit is %d", len(source), MaxSourceBytes)

@@ -14,7 +14,8 @@ type hostFunc func(args [][]byte, resp3 bool) []byte
 
 func (f hostFunc) Call(args [][]byte, resp3 bool) []byte { return f(args, resp3) }
 
-// fakeHost implements ECHO and PING as Redis does. RAW returns its argument as the encoded reply, and other commands fail.
+// fakeHost implements ECHO and PING as Redis does. RAW returns its argument as the encoded reply,
+// and other commands fail.
 var fakeHost = hostFunc(func(args [][]byte, _ bool) []byte {
 	switch last := args[len(args)-1]; string(args[0]) {
 	case "ECHO":
@@ -108,7 +109,10 @@ func TestOutcomes(t *testing.T) {
 		{`return loadstring('return 1')`, "-ERR user_script:1: 'loadstring' is not supported", true},
 		{`return _G['(set)']`, "-ERR user_script:1: Script attempted to access nonexistent", true},
 		{`local t = {} t[1] = t return t`, "-ERR reached lua stack limit", true},
-		{`local t = {} t[1] = t return cjson.encode(t)`, "-ERR user_script:1: Cannot serialise, excessive nesting", true}, //nolint:misspell
+		{
+			`local t = {} t[1] = t return cjson.encode(t)`,
+			"-ERR user_script:1: Cannot serialise, excessive nesting", true, //nolint:misspell
+		},
 		{`return cjson.decode(('['):rep(1e4))`, "-ERR user_script:1: Found too many nested", true},
 		{`return ('a'):rep(1e4):match(('a?'):rep(1e4))`, "-ERR user_script:1: pattern too complex", true},
 		{`local function f() return 1 + f() end f()`, "-ERR user_script:1: stack overflow", true},
@@ -138,7 +142,8 @@ func TestRunsAreIsolated(t *testing.T) {
 	want, wantOutcome := eval(NewVM(), observe, Request{})
 	vm := NewVM()
 	for _, ending := range []string{"", "error()", "while true do end", "pcall(redis.call, 'RAW', '')"} {
-		eval(vm, `KEYS[3], KEYS.x = 1, 1 setmetatable(ARGV, {}) math.randomseed(7) redis.setresp(3) `+ending, Request{MaxSteps: 5000})
+		eval(vm, `KEYS[3], KEYS.x = 1, 1 setmetatable(ARGV, {}) math.randomseed(7) redis.setresp(3) `+ending,
+			Request{MaxSteps: 5000})
 		if got, outcome := eval(vm, observe, Request{}); got != want || outcome != wantOutcome {
 			t.Errorf("after a script that ends with %q: got %q, %+v, want %q, %+v", ending, got, outcome, want, wantOutcome)
 		}
@@ -182,10 +187,11 @@ func BenchmarkIncrementAndExpire(b *testing.B) {
 	for name, reply := range map[string][]byte{"commands=1": []byte(":1000\r\n"), "commands=2": []byte(":1\r\n")} {
 		b.Run(name, func(b *testing.B) {
 			vm, req := NewVM(), &Request{
-				Script: mustCompile(b, `local n=redis.call('INCR',KEYS[1]) if n==1 then redis.call('EXPIRE',KEYS[1],ARGV[1]) end return n`),
-				Keys:   []string{"requests:alice"},
-				Args:   []string{"60"},
-				Host:   hostFunc(func([][]byte, bool) []byte { return reply }),
+				Script: mustCompile(b,
+					`local n=redis.call('INCR',KEYS[1]) if n==1 then redis.call('EXPIRE',KEYS[1],ARGV[1]) end return n`),
+				Keys: []string{"requests:alice"},
+				Args: []string{"60"},
+				Host: hostFunc(func([][]byte, bool) []byte { return reply }),
 			}
 			var got []byte
 			b.ReportAllocs()

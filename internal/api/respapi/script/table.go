@@ -8,8 +8,8 @@ import (
 	lua "github.com/yuin/gopher-lua"
 )
 
-// By default, a lua.LTable keeps every integer key below 2^26 in its array, so t[5000000] = 1 allocates 80 MB. Its methods also skip
-// any number of nil elements in one call. This file therefore maintains three invariants:
+// By default, a lua.LTable keeps every integer key below 2^26 in its array, so t[5000000] = 1 allocates 80 MB.
+// Its methods also skip any number of nil elements in one call. This file therefore maintains three invariants:
 //
 //   - The array holds the keys from 1 to its length, and never shrinks. All other keys are in the hash part.
 //   - The key after the end of the array is absent.
@@ -24,7 +24,8 @@ type deletions struct {
 	cursor lua.LValue // the key that the latest traversal has reached
 }
 
-// emptyTable preallocates both parts. Otherwise gopher-lua allocates 32 entries for each, and Next mishandles integer keys.
+// emptyTable preallocates both parts. Otherwise gopher-lua allocates 32 entries for each, and Next
+// mishandles integer keys.
 func (vm *VM) emptyTable(capacity int) *lua.LTable { return vm.root.CreateTable(max(capacity, 1), 1) }
 
 func (vm *VM) newTable(capacity int) *lua.LTable {

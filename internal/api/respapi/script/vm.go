@@ -11,8 +11,9 @@ import (
 
 // A Host executes the commands of redis.call and redis.pcall.
 type Host interface {
-	// Call executes a command and returns its reply, encoded in RESP3 if resp3 is true and otherwise in RESP2. args has at least one
-	// element and is valid only during the call. The reply must remain valid until the next call.
+	// Call executes a command and returns its reply, encoded in RESP3 if resp3 is true and otherwise
+	// in RESP2. args has at least one element and is valid only during the call. The reply must remain
+	// valid until the next call.
 	Call(args [][]byte, resp3 bool) (reply []byte)
 }
 
@@ -27,8 +28,8 @@ type Request struct {
 
 // An Outcome describes how a run ended.
 type Outcome struct {
-	// Failed reports that the script raised an error or exceeded a limit, so the caller must discard its writes. A script that returns
-	// an error reply, such as redis.error_reply("x"), has not failed.
+	// Failed reports that the script raised an error or exceeded a limit, so the caller must discard
+	// its writes. A script that returns an error reply, such as redis.error_reply("x"), has not failed.
 	Failed bool
 	// Stopped reports that the script failed because it exceeded the step limit.
 	Stopped bool
@@ -38,7 +39,8 @@ type Outcome struct {
 	Panic string
 }
 
-// A VM runs scripts, one at a time. No run can observe an earlier one, so tenants may share a VM. It is not safe for concurrent use.
+// A VM runs scripts, one at a time. No run can observe an earlier one, so tenants may share a VM.
+// It is not safe for concurrent use.
 type VM struct {
 	root    *lua.LState   // owns the global state and runs no code
 	threads []*lua.LState // threads[n] runs the code inside n protected calls
@@ -79,7 +81,8 @@ type run struct {
 func NewVM() *VM {
 	vm := &VM{names: make(map[*lua.LFunction]string)}
 	vm.root = lua.NewState(lua.Options{
-		SkipOpenLibs: true, CallStackSize: maxCallDepth, RegistrySize: 512, RegistryGrowStep: 4096, RegistryMaxSize: maxStackValues,
+		SkipOpenLibs: true, CallStackSize: maxCallDepth, RegistrySize: 512, RegistryGrowStep: 4096,
+		RegistryMaxSize: maxStackValues,
 	})
 	vm.readOnly = vm.root.CreateTable(0, 0)
 	vm.keys = vm.root.CreateTable(0, 0)
@@ -108,13 +111,16 @@ func (vm *VM) Run(dst []byte, req *Request) (reply []byte, outcome Outcome) {
 	vm.thread().Push(vm.main)
 	thrown := vm.protect()
 	reply = vm.reply
-	outcome = Outcome{Failed: thrown != nil, Stopped: vm.stepsLeft < 0, Steps: limit - max(vm.stepsLeft, 0), Panic: vm.panicText}
+	outcome = Outcome{
+		Failed: thrown != nil, Stopped: vm.stepsLeft < 0, Steps: limit - max(vm.stepsLeft, 0), Panic: vm.panicText,
+	}
 	if outcome.Failed {
 		message := fmt.Sprintf("ERR script exceeded the limit of %d steps, which bounds its time and memory", limit)
 		if !outcome.Stopped {
 			message = errorMessage(thrown)
 		}
-		reply = fmt.Appendf(dst, "-%s script: %s, on @%s:%d.\r\n", singleLine(message), req.Script.SHA, chunkName, vm.errorLine)
+		reply = fmt.Appendf(dst, "-%s script: %s, on @%s:%d.\r\n",
+			singleLine(message), req.Script.SHA, chunkName, vm.errorLine)
 	}
 	vm.release(outcome.Steps)
 	return reply, outcome
@@ -143,11 +149,12 @@ func (vm *VM) thread() *lua.LState {
 	return l
 }
 
-// protect calls the function and arguments that the caller has pushed on vm.thread(). It returns the error value, or nil after
-// leaving the results on that thread.
+// protect calls the function and arguments that the caller has pushed on vm.thread(). It returns
+// the error value, or nil after leaving the results on that thread.
 //
-// Each level has its own thread because an error closes all upvalues of a gopher-lua thread. With one thread, a caught error would
-// detach the closures outside pcall from their variables, and later assignments would be lost.
+// Each level has its own thread because an error closes all upvalues of a gopher-lua thread. With
+// one thread, a caught error would detach the closures outside pcall from their variables, and
+// later assignments would be lost.
 func (vm *VM) protect() (thrown lua.LValue) {
 	caller, l := vm.l, vm.threads[vm.depth]
 	vm.l = l
@@ -166,7 +173,8 @@ func (vm *VM) protect() (thrown lua.LValue) {
 	return e.Object
 }
 
-// enterThread is the first function on a thread's call stack. At the outermost level it also encodes the reply, which can fail.
+// enterThread is the first function on a thread's call stack. At the outermost level it also
+// encodes the reply, which can fail.
 func (vm *VM) enterThread(l *lua.LState) int {
 	l.Panic = unwind
 	if vm.depth > 1 {
@@ -194,8 +202,8 @@ func unwind(l *lua.LState) {
 	panic(&lua.ApiError{Type: lua.ApiErrorRun, Object: l.Get(-1), StackTrace: "omitted"})
 }
 
-// line returns the current source line of the function at a level of the call stack, or zero unless it is a Lua function. Level 0 is
-// the running function.
+// line returns the current source line of the function at a level of the call stack, or zero unless
+// it is a Lua function. Level 0 is the running function.
 func (vm *VM) line(level int) int {
 	frame, ok := vm.l.GetStack(level)
 	if !ok {

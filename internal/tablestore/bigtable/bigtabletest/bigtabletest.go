@@ -19,7 +19,9 @@ func Config(t testing.TB) bigtable.Config {
 		t.Fatal(err)
 	}
 	t.Cleanup(server.Close)
-	return bigtable.Config{Project: "project", Instance: "instance", Table: "quipu", Emulator: server.Address, Timeout: time.Minute}
+	return bigtable.Config{
+		Project: "project", Instance: "instance", Table: "quipu", Emulator: server.Address, Timeout: time.Minute,
+	}
 }
 
 // Init returns the configuration of an initialized table on a new emulator.

@@ -121,7 +121,8 @@ func (f fixture) putBlob(id table.BlobID, data []byte) {
 func (f fixture) wantChunks(id table.BlobID, from, to int, want []byte) {
 	f.Helper()
 	if got, err := f.db.ReadBlob(f.Context(), id, from, to); err != nil || !bytes.Equal(got, want) {
-		f.Fatalf("ReadBlob(%s, %d, %d) = %.20q (%d bytes), %v; want %.20q (%d bytes)", id, from, to, got, len(got), err, want, len(want))
+		f.Fatalf("ReadBlob(%s, %d, %d) = %.20q (%d bytes), %v; want %.20q (%d bytes)",
+			id, from, to, got, len(got), err, want, len(want))
 	}
 }
 

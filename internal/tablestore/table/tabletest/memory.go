@@ -38,7 +38,8 @@ func NewMemory(layout table.Layout) *Memory {
 	layout.Shards = cmp.Or(layout.Shards, table.DefaultShards)
 	m := &Memory{
 		Clock: time.Now, layout: layout, heads: make([]table.Head, layout.Shards),
-		blobs: make(map[table.BlobID][]byte), deleted: make(map[table.BlobID]bool), heartbeats: make(map[string]table.Heartbeat),
+		blobs: make(map[table.BlobID][]byte), deleted: make(map[table.BlobID]bool),
+		heartbeats: make(map[string]table.Heartbeat),
 	}
 	for range layout.Shards {
 		m.rings = append(m.rings, make(map[int][]byte))
@@ -56,7 +57,8 @@ type Call struct {
 
 // IsWrite reports whether the call can change the database.
 func (c Call) IsWrite() bool {
-	return slices.Contains([]string{"Acquire", "Update", "PutBlob", "DeleteBlob", "PutHeartbeat", "DeleteHeartbeat"}, c.Method)
+	return slices.Contains([]string{"Acquire", "Update", "PutBlob", "DeleteBlob", "PutHeartbeat", "DeleteHeartbeat"},
+		c.Method)
 }
 
 // Interceptor injects faults into a connection. It is called concurrently, once for each call, and
@@ -186,7 +188,9 @@ func (c *connection) ReadSlots(ctx context.Context, shard, from, to int) ([][]by
 	})
 }
 
-func (c *connection) Acquire(ctx context.Context, shard int, epoch uint64, token table.Token, owner []byte) (bool, error) {
+func (c *connection) Acquire(
+	ctx context.Context, shard int, epoch uint64, token table.Token, owner []byte,
+) (bool, error) {
 	owner = bytes.Clone(owner)
 	return run(ctx, c, Call{Method: "Acquire", Shard: shard, Bytes: len(owner)}, func() bool {
 		head := &c.db.heads[shard]
