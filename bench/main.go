@@ -26,6 +26,7 @@ var scenarios = []h.Scenario{
 	{
 		Name: "busy-month", Summary: "month with 8 million events (not in all)", Rounds: 1, TestOnly: true, Define: busyMonth,
 	},
+	{Name: "capacity", Summary: "a million customers (not in all)", Rounds: 3, TestOnly: true, Define: capacity},
 	{Name: "scaling", Summary: "1 to 8 nodes on Cassandra (root; not in all)", Rounds: 3, TestOnly: true, Define: scaling},
 	{
 		Name: "move", Summary: "a restore from the embedded store into Cassandra (not in all)",

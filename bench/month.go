@@ -6,10 +6,7 @@ import (
 	"maps"
 	"math"
 	"math/rand/v2"
-	"path/filepath"
 	"slices"
-	"strconv"
-	"strings"
 	"sync"
 	"syscall"
 	"time"
@@ -149,8 +146,7 @@ func (l monthLoad) onQuipu(b *h.Build) h.Metrics {
 	events := int64(len(l.after))
 	metrics := c.Measure(timed(events, func() { sendBatches(l.after, send) }))
 	metrics["cpu-us/op"] += h.Measure(c, timed(events, func() { node.Stop(syscall.SIGTERM) }))["cpu-us/op"]
-	kibibytes := strings.Fields(h.Run("du", "-sk", filepath.Join(node.DataDir, "state")))[0]
-	metrics["disk-B/op"] = h.Must(strconv.ParseFloat(kibibytes, 64)) * 1024 / l.size()
+	metrics["disk-B/op"] = node.StateBytes() / l.size()
 
 	node.Restart()
 	l.verify(func(name string) map[string]int64 { return h.SubjectTotals(api, name) })
@@ -191,7 +187,7 @@ func (l monthLoad) onPostgres() h.Metrics {
 
 	db.start()
 	metrics := h.Measure(db, timed(int64(len(l.after)), func() { db.insert(l.after) }))
-	db.stop() // the CPU time of the server's child processes is known only after it has exited
+	db.stop() // the CPU time includes the last checkpoint
 	metrics["cpu-us/op"] = db.CPUSeconds() * 1e6 / float64(len(l.after))
 
 	db.start()

@@ -66,7 +66,6 @@ func (j job) onPostgres() h.Metrics {
 	h.Must(db.Exec(jobSchema))
 	w := j.writes(h.Target{}, "")
 	metrics := h.Measure(db, j.prepare(w, db.connect))
-	delete(metrics, "cpu-us/op") // omits the server's child processes
 	w.Tenant.VerifyTotals(db.totals("TABLE totals UNION ALL SELECT customer, sum(value) FROM events GROUP BY customer"))
 	return metrics
 }

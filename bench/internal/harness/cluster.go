@@ -245,3 +245,9 @@ func (n *Node) Metric(name string) float64 {
 	}
 	return 0
 }
+
+// StateBytes returns the disk space of a stopped node's data, without its log.
+func (n *Node) StateBytes() float64 {
+	kibibytes := strings.Fields(Run("du", "-sk", filepath.Join(n.DataDir, "state")))[0]
+	return Must(strconv.ParseFloat(kibibytes, 64)) * 1024
+}

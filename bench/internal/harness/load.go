@@ -27,14 +27,18 @@ type Load struct {
 	MayFail bool
 }
 
-// Measure calls run, and returns its rate and latencies, and the server's CPU time per operation.
+// Measure calls run, and returns its rate and latencies, and the CPU time per operation of the server
+// and of the load generator.
 func Measure(server interface{ CPUSeconds() float64 }, run func() Result) Metrics {
 	before := server.CPUSeconds()
+	ownBefore := ownCPUSeconds()
 	r := run()
+	own := ownCPUSeconds() - ownBefore
 	if r.Ops == 0 {
 		Fatalf("no operation succeeded")
 	}
 	m := Metrics{"ops/s": r.Rate(), "cpu-us/op": (server.CPUSeconds() - before) * 1e6 / float64(r.Ops)}
+	m["client-us/op"] = own * 1e6 / float64(r.Ops)
 	if r.Max > 0 {
 		m["p50-ms"], m["p99-ms"], m["max-ms"] = Millis(r.P50), Millis(r.P99), Millis(r.Max)
 	}

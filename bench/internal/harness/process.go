@@ -130,20 +130,37 @@ func (p *Process) Wait() (peakMiB float64) {
 	return peakMiB
 }
 
-// CPUSeconds returns the user and system CPU time of the process. After its exit, that includes its children.
+// CPUSeconds returns the user and system CPU time of the process and its children.
 func (p *Process) CPUSeconds() float64 {
 	if p.hasExited() {
 		return (p.state.UserTime() + p.state.SystemTime()).Seconds()
 	}
-	const ticksPerSecond = 100 // USER_HZ
-	data, _ := os.ReadFile(fmt.Sprintf("/proc/%d/stat", p.PID))
-	// Skip the command name, which is in parentheses and may contain spaces. See proc(5).
-	fields := strings.Fields(string(data[bytes.LastIndexByte(data, ')')+1:]))
-	const utime, stime = 11, 12 // indexes in fields
-	if len(fields) <= stime {
-		return 0
+	const (
+		ticksPerSecond      = 100       // USER_HZ
+		ppid, utime, cstime = 1, 11, 14 // indexes in fields
+	)
+	pid, ticks := strconv.Itoa(p.PID), 0
+	for _, dir := range Must(filepath.Glob("/proc/[0-9]*")) {
+		data, _ := os.ReadFile(filepath.Join(dir, "stat")) // fails if that process has exited
+		// Skip the command name, which is in parentheses and may contain spaces. See proc(5).
+		fields := strings.Fields(string(data[bytes.LastIndexByte(data, ')')+1:]))
+		if len(fields) > cstime && (filepath.Base(dir) == pid || fields[ppid] == pid) {
+			for _, field := range fields[utime : cstime+1] {
+				ticks += Must(strconv.Atoi(field))
+			}
+		}
 	}
-	return float64(Must(strconv.Atoi(fields[utime]))+Must(strconv.Atoi(fields[stime]))) / ticksPerSecond
+	return float64(ticks) / ticksPerSecond
+}
+
+// ownCPUSeconds returns the CPU time of this program, and of the commands that it has run to their end.
+func ownCPUSeconds() (sum float64) {
+	for _, who := range []int{syscall.RUSAGE_SELF, syscall.RUSAGE_CHILDREN} {
+		var usage syscall.Rusage
+		Check(syscall.Getrusage(who, &usage))
+		sum += time.Duration(usage.Utime.Nano() + usage.Stime.Nano()).Seconds()
+	}
+	return sum
 }
 
 // A Service is a third-party server that a script in scripts/ manages.

@@ -22,6 +22,8 @@ type Writes struct {
 	Batch int
 	// ID returns the next event ID or request ID.
 	ID func() string
+	// Name returns the index of the next name. If it is nil, the names are random.
+	Name func() int
 }
 
 // UUIDv7 returns a UUID that begins with the current time (RFC 9562).
@@ -45,9 +47,12 @@ func uuid(version, upper uint64) string {
 // Client returns a client that picks names, calls send with them, and records the outcome.
 func (w Writes) Client(closeConn func(), send func(names []int) (applied, rejected int, err error)) Client {
 	names := make([]int, max(w.Batch, 1))
+	if w.Name == nil {
+		w.Name = w.Tenant.Random
+	}
 	return Client{Close: closeConn, Send: func() (int, error) {
 		for i := range names {
-			names[i] = w.Tenant.Random()
+			names[i] = w.Name()
 		}
 		applied, rejected, err := send(names)
 		w.Tenant.Record(names, applied, rejected)
