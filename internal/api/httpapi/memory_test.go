@@ -32,9 +32,8 @@ const (
 
 // paddedAdd returns a request that adds 1 to a counter, with a body of the given size.
 func paddedAdd(size int) string {
-	return fmt.Sprintf("POST /v1/tenants/default/counters/c/add HTTP/1.1\r\nHost: "+
-		"localhost\r\nContent-Length: %d\r\n\r\n{%s}",
-		size, strings.Repeat(" ", size-len("{}")))
+	const format = "POST /v1/tenants/default/counters/c/add HTTP/1.1\r\nHost: localhost\r\nContent-Length: %d\r\n\r\n{%s}"
+	return fmt.Sprintf(format, size, strings.Repeat(" ", size-len("{}")))
 }
 
 // checkExchange sends a request on c, and checks the status and a part of the body of the response.
@@ -127,9 +126,9 @@ func TestPipelinedHeaderIsCharged(t *testing.T) {
 	header := "GET / HTTP/1.1\r\n" + strings.Repeat("a:\n", 1000)
 	c := dial(t, addr)
 	checkExchange(t, c, paddedAdd(2)+header, http.StatusOK, "")
+	headerBytes := len(paddedAdd(2)+header) - peekedBytes - len("{}")
 	poll.Until(t, "only the header to be charged", func() bool {
-		return s.cfg.Memory.Stats().
-			Connections.Used == int64(connBytes+(len(paddedAdd(2)+header)-peekedBytes-len("{}"))*headerFactor)
+		return s.cfg.Memory.Stats().Connections.Used == int64(connBytes+headerBytes*headerFactor)
 	})
 }
 

@@ -30,7 +30,6 @@ func TestReadFloodFairness(t *testing.T) {
 		for n := 1; n <= 64; n *= 4 {
 			c := dial(t, addr)
 			defer c.Close()
-			flooders.Go(func() { io.Copy(io.Discard, c) })
 			flooders.Go(func() {
 				send := []byte(strings.Repeat("EXISTS"+strings.Repeat(" a", n)+"\r\n", 100_000/n))
 				for {
@@ -39,6 +38,8 @@ func TestReadFloodFairness(t *testing.T) {
 					}
 				}
 			})
+			awaitFlood(t, c, fmt.Sprintf(":%d\r\n", n))
+			flooders.Go(func() { io.Copy(io.Discard, c) })
 		}
 		for range 10 {
 			other.SetDeadline(time.Now().Add(time.Minute))
@@ -47,6 +48,15 @@ func TestReadFloodFairness(t *testing.T) {
 			}
 		}
 	})
+}
+
+// awaitFlood reads the first reply to a flood. Without it, the other clients could finish before the flood begins.
+func awaitFlood(t *testing.T, c net.Conn, want string) {
+	t.Helper()
+	got := make([]byte, len(want))
+	if _, err := io.ReadFull(c, got); err != nil || string(got) != want {
+		t.Errorf("first reply of the flood: got %q, %v; want %q", got, err, want)
+	}
 }
 
 // TestRepliesSurviveClose checks that all replies are delivered when the server closes a connection
@@ -302,12 +312,7 @@ func TestWriteFloodFairness(t *testing.T) {
 				}
 			}
 		})
-		// Wait for the flood to begin, or the other clients could finish before it.
-		const want = ":1\r\n"
-		got := make([]byte, len(want))
-		if _, err := io.ReadFull(flooder, got); err != nil || string(got) != want {
-			t.Errorf("first reply of the flood: got %q, %v; want %q", got, err, want)
-		}
+		awaitFlood(t, flooder, ":1\r\n")
 		streams.Go(func() { io.Copy(io.Discard, flooder) })
 		clients := 100
 		if testing.Short() {
