@@ -46,7 +46,7 @@
 //
 // # Layers
 //
-// Each subpackage imports only those above it in this list. To follow a write, start with pipeline.
+// Each subpackage imports only those earlier in this list. To follow a write, start with pipeline.
 //
 //	wal, datadir  the log's files, and the data directory
 //	logclock      timestamps for new entries
