@@ -303,8 +303,8 @@ func checkBuckets(s *server, b *tab) {
 	b.run(`performance.clearResourceTimings(), location.hash = '#counters?tenant=histograms'`)
 	b.wait(`text('#names tbody th')`, `a_bucket{…}|s3_bucket{file="x"}|é?_bucket{…}|é?_bucket||é?_count`)
 	b.wait(`text('#page-summary')`, "3 counters and the buckets of 2 histograms")
-	b.wait(`new Set(performance.getEntriesByType('resource').map(r => r.name).filter(url `+
-		`=> url.includes('/histograms/'))).size`, "2")
+	b.wait(`new Set(performance.getEntriesByType('resource').map(r => r.name)`+
+		`.filter(url => url.includes('/histograms/'))).size`, "2")
 	b.click("#names a")
 	b.wait(`text('#names tbody th')`, `a_bucket{le="1"}|a_bucket{le="2"}`)
 }

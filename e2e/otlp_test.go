@@ -68,9 +68,8 @@ func nthExport(start time.Time, n int) string {
 	sincePrevious := fmt.Sprintf(`"startTimeUnixNano": "%d", "timeUnixNano": "%d"`, at(n-1), at(n))
 	const delta, cumulative = 1, 2
 	sum := func(name string, temporality int, times, value string) string {
-		return fmt.Sprintf(`{"name": %q, "sum": {"isMonotonic": true, "aggregationTemporality": `+
-			`%d, "dataPoints": [{%s, %s}]}}`,
-			name, temporality, times, value)
+		const format = `{"name": %q, "sum": {"isMonotonic": true, "aggregationTemporality": %d, "dataPoints": [{%s, %s}]}}`
+		return fmt.Sprintf(format, name, temporality, times, value)
 	}
 	histogram := func(name string, temporality int, times string, count int) string {
 		return fmt.Sprintf(`{"name": %q, "histogram": {"aggregationTemporality": %d, "dataPoints": [

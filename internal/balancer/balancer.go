@@ -104,7 +104,10 @@ func (c *Config) validate() error {
 		return errors.New("nodes: at least one node is required")
 	}
 	errs := []error{
-		validateAddress("http", c.HTTP), validateAddress("resp", c.RESP), validateName("user", c.User), c.TLS.validate(),
+		validateAddress("http", c.HTTP),
+		validateAddress("resp", c.RESP),
+		validateName("user", c.User),
+		c.TLS.validate(),
 	}
 	if c.GRPC != "" {
 		errs = append(errs, validateAddress("grpc", c.GRPC))

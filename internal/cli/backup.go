@@ -77,8 +77,7 @@ func (c *backupCmd) checkSameCluster(ctx context.Context, clients []*client.Clie
 		}
 		if cluster != "" && nodes.Cluster != cluster {
 			return fmt.Errorf("%s belongs to cluster %s, but %s belongs to cluster %s; "+
-				"list only one cluster's nodes in --server",
-				server, cluster, cl.Servers()[0], nodes.Cluster)
+				"list only one cluster's nodes in --server", server, cluster, cl.Servers()[0], nodes.Cluster)
 		}
 		server, cluster = cl.Servers()[0], nodes.Cluster
 	}

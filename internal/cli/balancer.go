@@ -86,7 +86,10 @@ func (c *balancerCmd) Run(ctx context.Context) error {
 	}
 
 	w := balancer.NGINXWatcher{
-		Config: b, Path: c.Watch, Reload: c.reload, Logger: slog.New(slog.NewTextHandler(os.Stderr, nil)),
+		Config: b,
+		Path:   c.Watch,
+		Reload: c.reload,
+		Logger: slog.New(slog.NewTextHandler(os.Stderr, nil)),
 	}
 	if w.TLS, err = trustFor(b.TLS).tlsConfig(); err != nil {
 		return &exitError{exitUsage, err}

@@ -33,8 +33,8 @@ func (f *balancerTLSFlags) files() (*balancer.TLS, error) {
 	case f.TLSCert == "" || f.TLSKey == "":
 		return nil, errors.New("set both --tls-cert and --tls-key, or neither")
 	case f.TLSCA == "":
-		return nil, errors.New(
-			"--tls-ca is required to verify the nodes; for a self-signed certificate, pass the certificate itself")
+		return nil, errors.New("--tls-ca is required to verify the nodes; " +
+			"for a self-signed certificate, pass the certificate itself")
 	}
 	t := &balancer.TLS{CertFile: f.TLSCert, KeyFile: f.TLSKey, CAFile: f.TLSCA, ServerName: f.TLSServerName}
 	for _, path := range []*string{&t.CertFile, &t.KeyFile, &t.CAFile} {
@@ -56,8 +56,8 @@ func (f *balancerTLSFlags) files() (*balancer.TLS, error) {
 		return nil, err
 	}
 	if len(pair.Leaf.DNSNames) == 0 {
-		return nil, fmt.Errorf(
-			"%s has no DNS name, and load balancers cannot verify IP addresses: add a name such as localhost", f.TLSCert)
+		return nil, fmt.Errorf("%s has no DNS name, and load balancers cannot verify IP addresses: "+
+			"add a name such as localhost", f.TLSCert)
 	}
 	t.ServerName = strings.Replace(pair.Leaf.DNSNames[0], "*", "quipu", 1) // any label matches a wildcard
 	return t, nil
@@ -84,7 +84,9 @@ func checkTokensRequired(ctx context.Context, b balancer.Config) error {
 	const remedy = "pass --insecure on a trusted network"
 	for _, n := range b.Nodes {
 		e := endpoint{
-			credentialFlags: credentialFlags{trustFlags: trustFor(b.TLS)}, servers: []string{b.URL(n)}, serverFlag: "nodes",
+			credentialFlags: credentialFlags{trustFlags: trustFor(b.TLS)},
+			servers:         []string{b.URL(n)},
+			serverFlag:      "nodes",
 		}
 		cl, err := e.newClient(client.Config{Tenant: quipu.DefaultTenant})
 		if err != nil {
@@ -94,9 +96,9 @@ func checkTokensRequired(ctx context.Context, b balancer.Config) error {
 		case errors.Is(err, quipu.ErrUnauthenticated):
 			continue
 		case err == nil, errors.Is(err, quipu.ErrForbidden): // only a node without tokens checks Host
-			return usageErrorf(
-				"node %s does not require tokens, so every client of the load balancer would be an administrator: "+
-					"start the node with --auth-file, listen on 127.0.0.1 with --http and --resp, or %s", n.HTTP, remedy)
+			return usageErrorf("node %s does not require tokens, "+
+				"so every client of the load balancer would be an administrator: "+
+				"start the node with --auth-file, listen on 127.0.0.1 with --http and --resp, or %s", n.HTTP, remedy)
 		case e.findTLSServer() != "":
 			return usageErrorf("node %s requires TLS: pass --tls-cert, --tls-key and --tls-ca", n.HTTP)
 		}

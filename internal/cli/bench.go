@@ -61,10 +61,19 @@ func (c *benchCmd) config() (loadgen.Config, error) {
 		return loadgen.Config{}, err
 	}
 	cfg := loadgen.Config{
-		Servers: c.Server, Token: base.Token, TLS: base.TLS, Tenant: c.Tenant, Timeout: c.Timeout,
-		API: c.API, RESPAddr: cmp.Or(c.RESP, net.JoinHostPort(first.Hostname(), "6380")),
-		Rate: c.Rate, Duration: c.Duration, Connections: c.Connections, BatchSize: c.Batch,
-		Counters: c.Counters, RequestIDs: c.IDs,
+		Servers:     c.Server,
+		Token:       base.Token,
+		TLS:         base.TLS,
+		Tenant:      c.Tenant,
+		Timeout:     c.Timeout,
+		API:         c.API,
+		RESPAddr:    cmp.Or(c.RESP, net.JoinHostPort(first.Hostname(), "6380")),
+		Rate:        c.Rate,
+		Duration:    c.Duration,
+		Connections: c.Connections,
+		BatchSize:   c.Batch,
+		Counters:    c.Counters,
+		RequestIDs:  c.IDs,
 	}
 	if first.Scheme == "https" {
 		cfg.RESPTLS = cmp.Or(base.TLS, new(tls.Config))
@@ -104,9 +113,9 @@ func (c *benchCmd) Run(ctx context.Context) error {
 		return err
 	}
 	if !report.Exact {
-		return &exitError{exitMismatch,
-			fmt.Errorf("count mismatch: %d acknowledged, %d unknown, %d counted (is another client writing bench/*?)",
-				report.Acknowledged, report.Unknown, report.Counted)}
+		mismatch := fmt.Errorf("count mismatch: %d acknowledged, %d unknown, %d counted (is another client writing bench/*?)",
+			report.Acknowledged, report.Unknown, report.Counted)
+		return &exitError{exitMismatch, mismatch}
 	}
 	return nil
 }

@@ -132,12 +132,16 @@ func (f *bigtableFlags) database() (*database, error) {
 			"and --bigtable-instance (QUIPU_BIGTABLE_INSTANCE)")
 	}
 	cfg := bigtable.Config{
-		Project: f.Project, Instance: f.Instance, Table: f.Table, AppProfile: f.AppProfile,
-		Emulator: os.Getenv("BIGTABLE_EMULATOR_HOST"),
+		Project:    f.Project,
+		Instance:   f.Instance,
+		Table:      f.Table,
+		AppProfile: f.AppProfile,
+		Emulator:   os.Getenv("BIGTABLE_EMULATOR_HOST"),
 	}
 	return &database{
 		Database: node.Database{
-			Kind: "Bigtable", Location: "bigtable/" + f.Project + "/" + f.Instance + "/" + f.Table,
+			Kind:       "Bigtable",
+			Location:   "bigtable/" + f.Project + "/" + f.Instance + "/" + f.Table,
 			Durability: "committed in one cluster",
 			Open:       func(ctx context.Context) (table.Table, error) { return bigtable.Open(ctx, cfg) },
 		},

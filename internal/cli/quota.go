@@ -102,8 +102,8 @@ func (c *quotaReserveCmd) Run(ctx context.Context, cl *client.Client) error {
 	if err != nil {
 		return c.explainDenial(err)
 	}
-	return printOne(c.JSON, r,
-		formatReservation(fmt.Sprintf("reserved %v until %s", r.Amount, r.ExpiresAt.Format(time.RFC3339)), r))
+	summary := fmt.Sprintf("reserved %v until %s", r.Amount, r.ExpiresAt.Format(time.RFC3339))
+	return printOne(c.JSON, r, formatReservation(summary, r))
 }
 
 type quotaSettleCmd struct {

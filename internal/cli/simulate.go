@@ -34,8 +34,8 @@ func (c *simulateCmd) Run(ctx context.Context) error {
 	if c.Seconds < 1 {
 		return usageErrorf("--seconds is %d, must be at least 1", c.Seconds)
 	}
-	if err := errors.Join(checkRange("--rate", c.Rate, 1, 10_000),
-		checkRange("--drop-percent", c.DropPercent, 0, 50)); err != nil {
+	err := errors.Join(checkRange("--rate", c.Rate, 1, 10_000), checkRange("--drop-percent", c.DropPercent, 0, 50))
+	if err != nil {
 		return err
 	}
 
@@ -45,7 +45,10 @@ func (c *simulateCmd) Run(ctx context.Context) error {
 		return err
 	}
 	cfg := chaos.Config{
-		Binary: binary, Duration: time.Duration(c.Seconds) * time.Second, Rate: c.Rate, DropPercent: c.DropPercent,
+		Binary:      binary,
+		Duration:    time.Duration(c.Seconds) * time.Second,
+		Rate:        c.Rate,
+		DropPercent: c.DropPercent,
 	}
 	if c.LB != "auto" {
 		cfg.Balancer = c.LB

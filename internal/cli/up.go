@@ -85,8 +85,8 @@ func (c *upCmd) Run(ctx context.Context, command *kong.Context) error {
 	if usedDatabase && dbLocation == "" && !hasNodes(c.Data) {
 		store, _, _ := strings.Cut(previous.Database, "/")
 		return usageErrorf("%s: this cluster stores its data in %s, and would start empty with the embedded store; "+
-			"use --store %s (make: STORE=%s) or another directory (--data, make: DATA=)", c.Data,
-			previous.Database, store, store)
+			"use --store %s (make: STORE=%s) or another directory (--data, make: DATA=)",
+			c.Data, previous.Database, store, store)
 	}
 
 	binary, err := os.Executable()

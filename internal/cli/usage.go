@@ -118,12 +118,11 @@ func (c *usageReportCmd) Run(ctx context.Context, cl *client.Client) error {
 }
 
 const (
-	histogramHint = `a histogram has history only for its count and sum: use the name %[1]s_count or %[1]s_sum
-`
-	noHistoryHint = `%q has no history: plain writes, such as quipu add and INCR, ` +
-		`change only a total, which quipu get prints
-to record history, count with quipu event or OpenTelemetry; to list the names that have history, run quipu usage list
-`
+	histogramHint = "a histogram has history only for its count and sum: use the name %[1]s_count or %[1]s_sum\n"
+	noHistoryHint = "%q has no history: " +
+		"plain writes, such as quipu add and INCR, change only a total, which quipu get prints\n" +
+		"to record history, count with quipu event or OpenTelemetry; " +
+		"to list the names that have history, run quipu usage list\n"
 )
 
 // explainNoHistory prints a hint if name has no history in any period.
@@ -193,8 +192,11 @@ func (c *usageCloseCmd) Run(ctx context.Context, cl *client.Client) (err error) 
 	var calendar quipu.Calendar
 	if c.Before == nil {
 		calendar, err = cl.TimeZone(ctx)
-	} else if err = c.confirm(ctx,
-		fmt.Sprintf("close the usage of tenant %q before %s", cl.Tenant(), *c.Before)); err == nil {
+	} else {
+		action := fmt.Sprintf("close the usage of tenant %q before %s", cl.Tenant(), *c.Before)
+		if err := c.confirm(ctx, action); err != nil {
+			return err
+		}
 		calendar, err = cl.CloseUsage(ctx, *c.Before)
 	}
 	if err != nil {

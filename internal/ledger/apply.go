@@ -747,8 +747,13 @@ func (sm *machine) tryFastAdd(r *store.Record, out *store.RecordResult) bool {
 	e.value += r.Op.Value.Floor() * int64(r.Times)
 	e.revision = sm.meta.opNumber
 	out.Result = store.Result{
-		Existed: true, Changed: true, Type: store.TypeCounter, Value: quipu.Int(e.value),
-		Old: quipu.Int(old), Revision: first, Now: sm.meta.time,
+		Existed:  true,
+		Changed:  true,
+		Type:     store.TypeCounter,
+		Value:    quipu.Int(e.value),
+		Old:      quipu.Int(old),
+		Revision: first,
+		Now:      sm.meta.time,
 	}
 	return true
 }

@@ -62,7 +62,9 @@ func (l *DiskLedger) Checkpoint(ctx context.Context) (index, term uint64, err er
 
 func (s saved) retention() pebblekv.Retention {
 	return pebblekv.Retention{
-		LogTime: s.time, Watermark: s.watermark, FirstGeneration: firstLiveIDGeneration(s.idGeneration),
+		LogTime:         s.time,
+		Watermark:       s.watermark,
+		FirstGeneration: firstLiveIDGeneration(s.idGeneration),
 	}
 }
 

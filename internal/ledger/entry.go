@@ -285,7 +285,8 @@ func DecodeEntry(data []byte, e *Entry) error {
 		e.Change.Remove = d.removals()
 	case EntrySettings:
 		e.Settings = Settings{RetentionMs: d.varint(), MaxClockSkewMs: d.varint()}
-		if s := e.Settings; s.RetentionMs < 1 || s.RetentionMs >= timestampLimit ||
+		s := e.Settings
+		if s.RetentionMs < 1 || s.RetentionMs >= timestampLimit ||
 			s.MaxClockSkewMs < 0 || s.MaxClockSkewMs >= timestampLimit {
 			d.fail()
 		}

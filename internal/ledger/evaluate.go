@@ -54,9 +54,14 @@ func (l *Ledger) Evaluate(ctx context.Context, entries []*Entry, evaluator store
 	})
 	if err == nil {
 		f.round = round{
-			ctx: ctx, evaluator: evaluator, now: l.opts.Now, start: l.opts.Now(),
-			maxBytes: max(maxBytes, 0), spareBytes: max(maxBytes, 0),
-			allowances: make(map[string]*allowance), callBatches: callBatches,
+			ctx:         ctx,
+			evaluator:   evaluator,
+			now:         l.opts.Now,
+			start:       l.opts.Now(),
+			maxBytes:    max(maxBytes, 0),
+			spareBytes:  max(maxBytes, 0),
+			allowances:  make(map[string]*allowance),
+			callBatches: callBatches,
 		}
 		err = f.applyAll(entries)
 	}
@@ -126,7 +131,8 @@ type allowance struct {
 
 // isUsedUp reports whether the tenant's further deferrable calls in the current batch must wait.
 func (r *round) isUsedUp(s *allowance) bool {
-	return s.ended || s.time > limit.TenantTimeSlice/time.Duration(r.callBatches) ||
+	return s.ended ||
+		s.time > limit.TenantTimeSlice/time.Duration(r.callBatches) ||
 		s.bytes > r.maxBytes/4/r.callBatches ||
 		s.roundTime > limit.TenantEvaluationTime
 }
@@ -195,8 +201,12 @@ func (f *fork) applyAll(entries []*Entry) (err error) {
 // cloneRecords returns a batch whose records may be replaced without affecting b.
 func cloneRecords(b *store.Batch) *store.Batch {
 	return &store.Batch{
-		Records: slices.Clone(b.Records), Groups: slices.Clone(b.Groups), MaxNames: b.MaxNames,
-		Ops: b.Ops, Bytes: b.Bytes, Calls: b.Calls,
+		Records:  slices.Clone(b.Records),
+		Groups:   slices.Clone(b.Groups),
+		MaxNames: b.MaxNames,
+		Ops:      b.Ops,
+		Bytes:    b.Bytes,
+		Calls:    b.Calls,
 	}
 }
 

@@ -47,11 +47,11 @@ func (l *Ledger) NextExpiry() (due int64, ok bool) {
 // if there are none. It makes one fetch.
 func firstStoredExpiry(ctx context.Context, storage kv.Storage, from int64) (int64, error) {
 	first := never
-	next, err := scanPart(ctx, storage, expiriesFrom(kv.NumberKey(kv.PrefixExpiry, uint64(from))),
-		1, func(key, _ []byte) error {
-			first = expiryTime(key)
-			return kv.ErrStopScan
-		})
+	expiries := expiriesFrom(kv.NumberKey(kv.PrefixExpiry, uint64(from)))
+	next, err := scanPart(ctx, storage, expiries, 1, func(key, _ []byte) error {
+		first = expiryTime(key)
+		return kv.ErrStopScan
+	})
 	if next != nil {
 		first = expiryTime(next)
 	}

@@ -52,7 +52,11 @@ func (f *fork) reset(entries []*Entry) {
 	for _, e := range entries { // other incarnations cannot affect the results
 		if inc := f.parent.meta.incarnations[e.Incarnation]; inc != nil && incarnations[inc.id] == nil {
 			incarnations[inc.id] = &incarnation{
-				id: inc.id, node: inc.node, lastSequence: inc.lastSequence, ended: inc.ended, endedAt: inc.endedAt,
+				id:           inc.id,
+				node:         inc.node,
+				lastSequence: inc.lastSequence,
+				ended:        inc.ended,
+				endedAt:      inc.endedAt,
 			}
 		}
 	}

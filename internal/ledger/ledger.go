@@ -305,7 +305,8 @@ func (l *Ledger) Settings() Settings {
 // defaultSettings returns the settings in effect before the first EntrySettings.
 func defaultSettings() Settings {
 	return Settings{
-		RetentionMs: limit.RequestIDRetention.Milliseconds(), MaxClockSkewMs: limit.MaxClockSkew.Milliseconds(),
+		RetentionMs:    limit.RequestIDRetention.Milliseconds(),
+		MaxClockSkewMs: limit.MaxClockSkew.Milliseconds(),
 	}
 }
 

@@ -211,7 +211,8 @@ const maxPageScan = 4 * limit.ListPage
 func buildPage(ld *loader, req *store.ListRequest, source *listSource, now int64) (page store.ListPage, err error) {
 	from := max(req.Prefix, successor(req.After), source.first)
 	r := kv.Range{
-		Start: slices.Concat(source.prefix, []byte(from)), End: prefixEnd(slices.Concat(source.prefix, []byte(req.Prefix))),
+		Start: slices.Concat(source.prefix, []byte(from)),
+		End:   prefixEnd(slices.Concat(source.prefix, []byte(req.Prefix))),
 	}
 	if bytes.Compare(r.Start, r.End) >= 0 {
 		return page, nil

@@ -163,13 +163,15 @@ func (m *meta) decode(data []byte) error {
 }
 
 // errVersion is returned if the cluster uses a ledger version above MaxVersion.
-var errVersion = errors.New(
-	"the cluster uses a ledger version that this release does not support: upgrade to a newer release")
+var errVersion = errors.New("the cluster uses a ledger version that this release does not support: " +
+	"upgrade to a newer release")
 
 // loadMeta reads the metadata and cached results, or returns the defaults if the storage is empty.
 func loadMeta(ctx context.Context, storage kv.Storage) (m meta, found bool, err error) {
 	m = meta{
-		version: firstVersion, settings: defaultSettings(), watermark: math.MinInt64,
+		version:      firstVersion,
+		settings:     defaultSettings(),
+		watermark:    math.MinInt64,
 		incarnations: make(map[[16]byte]*incarnation),
 	}
 	data, err := fetchValue(ctx, storage, []byte{kv.PrefixMeta})

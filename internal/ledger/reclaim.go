@@ -124,8 +124,8 @@ func newExpiryFilter(ctx context.Context, storage kv.Storage, firstLiveKeyspace 
 // findStale returns the stale keys in the next part of the expiry index, and the start of the remainder or nil.
 func (f *expiryFilter) findStale(start []byte) (stale *kv.Buffer, next []byte, err error) {
 	stale, next = new(kv.Buffer), start
-	for fetches, size := 0, 0; next != nil && fetches < expiryKeysPerStep/pairsPerFetch &&
-		size < staleBytesPerStep; fetches++ {
+	const maxFetches = expiryKeysPerStep / pairsPerFetch
+	for fetches, size := 0, 0; next != nil && fetches < maxFetches && size < staleBytesPerStep; fetches++ {
 		var part kv.Buffer // a copy, because isStale cannot read the storage during a scan
 		next, err = scanPart(f.ctx, f.storage, expiriesFrom(next), pairsPerFetch, func(key, value []byte) error {
 			part.Add(key, value)

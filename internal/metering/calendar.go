@@ -64,7 +64,9 @@ type Calendar struct {
 // The calendar must be fixed.
 func (c *Calendar) Watch() store.Watch {
 	return store.Watch{
-		Tenant: c.Tenant, Name: naming.CalendarHash, If: store.Precondition{Kind: store.IfRevision, Revision: c.Revision},
+		Tenant: c.Tenant,
+		Name:   naming.CalendarHash,
+		If:     store.Precondition{Kind: store.IfRevision, Revision: c.Revision},
 	}
 }
 
@@ -94,8 +96,9 @@ func calendarOp(kind store.Kind, tenant, field string, value int64) store.Op {
 }
 
 var errOldFormat = &quipu.Error{
-	Code: quipu.CodeWrongKind, Message: "the tenant's usage history and quotas are in the format of an " +
-		"earlier build; export its reports with that build, and then use a new tenant",
+	Code: quipu.CodeWrongKind,
+	Message: "the tenant's usage history and quotas are in the format of an earlier build; " +
+		"export its reports with that build, and then use a new tenant",
 }
 
 // ReadCalendar returns a tenant's calendar. It writes nothing.
@@ -112,8 +115,11 @@ func ReadCalendar(ctx context.Context, r store.Reader, cfg *Config, tenant strin
 		return nil, errOldFormat
 	}
 	c := &Calendar{
-		Tenant: tenant, Now: time.UnixMilli(zone.Now), Fixed: zone.Existed, HasErasures: erasures > 0,
-		Revision: zone.Revision,
+		Tenant:      tenant,
+		Now:         time.UnixMilli(zone.Now),
+		Fixed:       zone.Existed,
+		HasErasures: erasures > 0,
+		Revision:    zone.Revision,
 	}
 	if c.Fixed {
 		c.Location, err = storedZone(ctx, r, tenant, zone.Value.Floor())
@@ -148,7 +154,8 @@ func storedZone(ctx context.Context, r store.Reader, tenant string, hash int64) 
 	// The name is missing if the tenant is being deleted. Another node may also have a newer database.
 	if loc, err = LoadZone(name); err != nil || naming.ZoneHash(name) != hash {
 		return nil, &quipu.Error{
-			Code: quipu.CodeNotReady, Message: fmt.Sprintf("this node cannot load the tenant's time zone %q", name),
+			Code:    quipu.CodeNotReady,
+			Message: fmt.Sprintf("this node cannot load the tenant's time zone %q", name),
 		}
 	}
 	return loc, nil

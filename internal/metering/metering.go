@@ -70,8 +70,8 @@ func (c *Config) ValidateUsage() error {
 	}
 	age := c.MaxEventAge()
 	if age < time.Hour || age > limit.MaxEventAge {
-		return errors.Join(append(errs,
-			fmt.Errorf("max-event-age: %v is not between 1h and %.0fh", age, limit.MaxEventAge.Hours()))...)
+		errs = append(errs, fmt.Errorf("max-event-age: %v is not between 1h and %.0fh", age, limit.MaxEventAge.Hours()))
+		return errors.Join(errs...)
 	}
 	// A month must not expire while it can still get events, or no report could include them.
 	const maxRetention = 100 * 365 * 24 * time.Hour

@@ -175,21 +175,21 @@ func (m *StoredMonth) Expired(step Step, now time.Time) bool {
 // ReadMonths returns the months in which a tenant has ever had history, in order.
 func ReadMonths(ctx context.Context, r store.Reader, c *Calendar) ([]StoredMonth, error) {
 	months := make(map[int64]StoredMonth)
-	err := Scan(ctx, r, store.ListRequest{Target: store.ListItems, Tenant: c.Tenant, Name: monthsName},
-		func(e *store.ListEntry) error {
-			var start int64
-			var m StoredMonth
-			if _, err := fmt.Sscanf(e.Name, monthFormat, &start, &m.hoursExpire, &m.daysExpire); err != nil {
-				return &quipu.Error{
-					Code: quipu.CodeWrongKind, Message: fmt.Sprintf("the tenant's list of months has the invalid item %q", e.Name),
-				}
+	req := store.ListRequest{Target: store.ListItems, Tenant: c.Tenant, Name: monthsName}
+	err := Scan(ctx, r, req, func(e *store.ListEntry) error {
+		var start int64
+		var m StoredMonth
+		if _, err := fmt.Sscanf(e.Name, monthFormat, &start, &m.hoursExpire, &m.daysExpire); err != nil {
+			return &quipu.Error{
+				Code: quipu.CodeWrongKind, Message: fmt.Sprintf("the tenant's list of months has the invalid item %q", e.Name),
 			}
-			if other, ok := months[start]; ok {
-				m.hoursExpire, m.daysExpire = min(m.hoursExpire, other.hoursExpire), min(m.daysExpire, other.daysExpire)
-			}
-			m.Start, m.End = Month.Period(time.Unix(start, 0), c.Location)
-			months[start] = m
-			return nil
-		})
+		}
+		if other, ok := months[start]; ok {
+			m.hoursExpire, m.daysExpire = min(m.hoursExpire, other.hoursExpire), min(m.daysExpire, other.daysExpire)
+		}
+		m.Start, m.End = Month.Period(time.Unix(start, 0), c.Location)
+		months[start] = m
+		return nil
+	})
 	return slices.SortedFunc(maps.Values(months), func(a, b StoredMonth) int { return a.Start.Compare(b.Start) }), err
 }

@@ -32,25 +32,31 @@ func newMetrics(version string) *metrics {
 	}
 	latencyBuckets, sizeBuckets := prometheus.ExponentialBuckets(25e-6, 2, 16), prometheus.ExponentialBuckets(1, 4, 10)
 	m := &metrics{
-		registry:     prometheus.NewRegistry(),
-		writeLatency: histogram("quipu_log_write_duration_seconds", "Latency of durable log writes.", latencyBuckets),
+		registry: prometheus.NewRegistry(),
+		writeLatency: histogram("quipu_log_write_duration_seconds",
+			"Latency of durable log writes.", latencyBuckets),
 		commitLatency: histogram("quipu_commit_duration_seconds",
 			"Time from forming a batch to its results.", latencyBuckets),
-		batchOps:     histogram("quipu_batch_operations", "Operations in a batch.", sizeBuckets),
-		batchRecords: histogram("quipu_batch_records", "Records in a batch, after coalescing.", sizeBuckets),
+		batchOps: histogram("quipu_batch_operations",
+			"Operations in a batch.", sizeBuckets),
+		batchRecords: histogram("quipu_batch_records",
+			"Records in a batch, after coalescing.", sizeBuckets),
 	}
 	requestBuckets := []float64{.0001, .00025, .0005, .001, .0025, .005, .01, .025, .05, .1, .25, .5, 1, 2.5, 5, 10}
 	m.httpLatency = prometheus.NewHistogramVec(prometheus.HistogramOpts{
-		Name: "quipu_http_request_duration_seconds",
-		Help: "Time from an HTTP request's headers to its response.", Buckets: requestBuckets,
+		Name:    "quipu_http_request_duration_seconds",
+		Help:    "Time from an HTTP request's headers to its response.",
+		Buckets: requestBuckets,
 	}, []string{"route"})
 	respLatency := prometheus.NewHistogramVec(prometheus.HistogramOpts{
-		Name: "quipu_resp_burst_duration_seconds",
-		Help: "Time to execute the Redis commands that arrived together.", Buckets: requestBuckets,
+		Name:    "quipu_resp_burst_duration_seconds",
+		Help:    "Time to execute the Redis commands that arrived together.",
+		Buckets: requestBuckets,
 	}, []string{"kind"})
 	m.respReadLatency, m.respWriteLatency = respLatency.WithLabelValues("read"), respLatency.WithLabelValues("write")
 	build := prometheus.NewGauge(prometheus.GaugeOpts{
-		Name: "quipu_build_info", Help: "Always 1, labeled with the build version.",
+		Name:        "quipu_build_info",
+		Help:        "Always 1, labeled with the build version.",
 		ConstLabels: prometheus.Labels{"version": version},
 	})
 	build.Set(1)

@@ -100,7 +100,11 @@ func New(ctx context.Context, cfg Config) (*Node, error) {
 		return nil, configError{err}
 	}
 	n := &Node{
-		cfg: cfg, logger: cfg.Logger, startTime: time.Now(), background: background.Goroutines(), failed: make(chan error, 1),
+		cfg:        cfg,
+		logger:     cfg.Logger,
+		startTime:  time.Now(),
+		background: background.Goroutines(),
+		failed:     make(chan error, 1),
 	}
 	n.watchFiles()
 	if err := n.open(ctx); err != nil {
@@ -159,8 +163,11 @@ func (n *Node) open(ctx context.Context) (err error) {
 	}
 
 	n.meter = nodecounter.New(nodecounter.Config{
-		Node: n.cfg.NodeName, Sources: n.counterSources(), TotalRequests: n.totalRequests,
-		Background: n.background, Logger: n.logger,
+		Node:          n.cfg.NodeName,
+		Sources:       n.counterSources(),
+		TotalRequests: n.totalRequests,
+		Background:    n.background,
+		Logger:        n.logger,
 	})
 	n.pool, err = n.store.newPool(pool.Config{
 		Background: n.background, Deadline: n.cfg.Deadline, QueueBytes: int(parts.CommitQueue),
@@ -177,11 +184,11 @@ func (n *Node) open(ctx context.Context) (err error) {
 		return err
 	}
 
-	for _, c := range []collector{
-		n.collectPool, n.collectServers, n.collectOTLP, n.collectMemory, n.collectReloads,
-		n.collectAccess, n.leases.collect, n.store.collect,
-		n.backupRecord().collect, n.collectIdentity,
-	} {
+	collectors := []collector{
+		n.collectPool, n.collectServers, n.collectOTLP, n.collectMemory, n.collectReloads, n.collectAccess,
+		n.leases.collect, n.store.collect, n.backupRecord().collect, n.collectIdentity,
+	}
+	for _, c := range collectors {
 		n.metrics.registry.MustRegister(c)
 	}
 	n.Reconfigure(n.cfg)

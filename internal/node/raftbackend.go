@@ -70,7 +70,9 @@ func (r *raftBackend) Clock() (wire.Clock, error) {
 	c := r.Store.Clock()
 	const precision = time.Millisecond
 	return wire.Clock{
-		LogTime: c.LogTime.Round(precision).UTC(), WallTime: c.WallTime.Round(precision).UTC(), Warning: c.Warning,
+		LogTime:  c.LogTime.Round(precision).UTC(),
+		WallTime: c.WallTime.Round(precision).UTC(),
+		Warning:  c.Warning,
 	}, nil
 }
 

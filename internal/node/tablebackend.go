@@ -75,13 +75,23 @@ func (n *Node) joinTableStore(ctx context.Context, t table.Table) (*tablestore.S
 	http, resp := n.advertisedAddrs()
 	memory := n.cfg.Memory()
 	cfg := tablestore.Config{
-		Table: t, Transport: transport, Node: n.cfg.NodeName,
-		Peer: n.cfg.Cluster.peerAddr(n.peers.Addr()), HTTP: http, RESP: resp, Version: n.cfg.Version,
-		FailureTimeout: n.cfg.FailureTimeout, Deadline: n.cfg.Deadline,
-		RequestIDRetention: n.cfg.RequestIDRetention, MaxClockSkew: n.cfg.MaxClockSkew,
-		CacheBytes: memory.NameCache, BlockCacheBytes: memory.BlockCache, OverlayBytes: memory.Overlay,
-		Now: n.cfg.now, Logger: n.logger,
-		Evaluator: respapi.NewEvaluator(memory.ScriptCache, n.logger),
+		Table:              t,
+		Transport:          transport,
+		Node:               n.cfg.NodeName,
+		Peer:               n.cfg.Cluster.peerAddr(n.peers.Addr()),
+		HTTP:               http,
+		RESP:               resp,
+		Version:            n.cfg.Version,
+		FailureTimeout:     n.cfg.FailureTimeout,
+		Deadline:           n.cfg.Deadline,
+		RequestIDRetention: n.cfg.RequestIDRetention,
+		MaxClockSkew:       n.cfg.MaxClockSkew,
+		CacheBytes:         memory.NameCache,
+		BlockCacheBytes:    memory.BlockCache,
+		OverlayBytes:       memory.Overlay,
+		Now:                n.cfg.now,
+		Logger:             n.logger,
+		Evaluator:          respapi.NewEvaluator(memory.ScriptCache, n.logger),
 	}
 	if err := n.openLeases(clusterID(t)); err != nil {
 		return nil, err
@@ -162,13 +172,15 @@ func (t *tableBackend) FaultDuration() time.Duration { return 0 }
 func (t *tableBackend) info() wire.StoreInfo {
 	incarnation, _ := t.Incarnation()
 	info := wire.StoreInfo{
-		Store: t.db.Kind, Cluster: clusterID(t.table), Database: t.db.Location,
-		Incarnation: incarnation, WriteMethod: t.db.Durability,
+		Store:       t.db.Kind,
+		Cluster:     clusterID(t.table),
+		Database:    t.db.Location,
+		Incarnation: incarnation,
+		WriteMethod: t.db.Durability,
 	}
 	if offset := t.Stats().ClockOffset; isWrongClock(offset) {
-		info.Warning = fmt.Sprintf(
-			"this node owns no shards, because its clock and the database's differ by %s: synchronize them",
-			offset.Abs().Round(time.Second))
+		info.Warning = fmt.Sprintf("this node owns no shards, because its clock and the database's differ by %s: "+
+			"synchronize them", offset.Abs().Round(time.Second))
 	}
 	return info
 }

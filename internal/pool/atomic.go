@@ -42,10 +42,9 @@ func (l AtomicLimits) Check(ops []store.Op, groups []store.Group) error {
 		}
 	}
 	if size := encodedSize(ops, groups); size > l.Bytes {
-		return &quipu.Error{Code: quipu.CodeTooLarge, Message: fmt.Sprintf(
-			"too large to apply atomically: %d operations take %d bytes, "+
-				"and the limit on a table store is %d; send fewer at a time",
-			len(ops), size, l.Bytes)}
+		message := fmt.Sprintf("too large to apply atomically: %d operations take %d bytes, "+
+			"and the limit on a table store is %d; send fewer at a time", len(ops), size, l.Bytes)
+		return &quipu.Error{Code: quipu.CodeTooLarge, Message: message}
 	}
 	return nil
 }

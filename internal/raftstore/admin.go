@@ -107,13 +107,12 @@ func (a *admin) join(c cluster.Command) cluster.Response {
 	case old != nil && old.JoinKey == c.JoinKey:
 		return cluster.Response{State: cluster.StateDone, ID: old.ID}
 	case c.Version < a.replica.LedgerVersion():
-		return cluster.RejectedResponse(
-			"the cluster uses ledger version %d, but this node supports at most %d; upgrade it to a newer release",
-			a.replica.LedgerVersion(), c.Version)
+		return cluster.RejectedResponse("the cluster uses ledger version %d, but this node supports at most %d; "+
+			"upgrade it to a newer release", a.replica.LedgerVersion(), c.Version)
 	case old != nil && a.peers.SilentFor(old.ID, a.Config.Now()) < cluster.AliveTimeout:
 		if !a.peers.SeenWithin(old.ID, c.Waited-maxMessageDelay) {
-			return cluster.PendingResponse(
-				fmt.Sprintf("a node named %q was seen recently; waiting to confirm that it has stopped", c.Name))
+			reason := fmt.Sprintf("a node named %q was seen recently; waiting to confirm that it has stopped", c.Name)
+			return cluster.PendingResponse(reason)
 		}
 		return cluster.RejectedResponse("a node named %q belongs to the cluster and is alive; "+
 			"choose another name with --node, or remove that node", c.Name)

@@ -48,8 +48,8 @@ func (r *receiver) dispatch(from uint64, kind uint8, payload []byte) {
 	switch kind {
 	case cluster.KindRaft:
 		m := new(raftpb.Message)
-		if err := proto.Unmarshal(payload, m); err != nil || m.GetFrom() != from ||
-			m.GetTo() != r.ID || m.GetType() == raftpb.MsgSnap {
+		err := proto.Unmarshal(payload, m)
+		if err != nil || m.GetFrom() != from || m.GetTo() != r.ID || m.GetType() == raftpb.MsgSnap {
 			r.Logger.Warn("dropping invalid raft message", "member", from, "type", m.GetType().String(), "error", err)
 			return
 		}

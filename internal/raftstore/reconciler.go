@@ -163,8 +163,8 @@ func (r *reconciler) stepDown() {
 // proposeMemberChange proposes a raft configuration change and the matching ledger change as one
 // entry.
 func (r *reconciler) proposeMemberChange(c *raftpb.ConfChangeV2, ledgerChange *ledger.MembershipChange) {
-	c.Context = ledger.AppendEntry(nil,
-		&ledger.Entry{Type: ledger.EntryMembers, Timestamp: r.clock.Timestamp(), Change: *ledgerChange})
+	entry := &ledger.Entry{Type: ledger.EntryMembers, Timestamp: r.clock.Timestamp(), Change: *ledgerChange}
+	c.Context = ledger.AppendEntry(nil, entry)
 	r.pipeline.Propose(func(node *raft.RawNode) { r.proposeConfChange(node, c) })
 }
 

@@ -99,9 +99,8 @@ func tryRepair(ctx context.Context, cfg *Config) (cluster.Response, error) {
 	r := cluster.PendingResponse("no other node of the cluster is reachable")
 	for _, addr := range cluster.PeerAddrs(cfg, cfg.JoinAddrs, node) {
 		ctx, cancel := context.WithTimeout(ctx, cluster.CommandTimeout)
-		reply, err := cluster.SendCommand(ctx, cfg.Transport, addr, cluster.Command{
-			Action: cluster.ActionRepair, Name: node.Name, Member: node.RaftID,
-		})
+		command := cluster.Command{Action: cluster.ActionRepair, Name: node.Name, Member: node.RaftID}
+		reply, err := cluster.SendCommand(ctx, cfg.Transport, addr, command)
 		cancel()
 		if err == nil && reply.Cluster == node.Cluster {
 			r = reply

@@ -209,8 +209,8 @@ func (k *timekeeper) warning(s *clockState) string {
 	switch k.problem(s) {
 	case downtimeUnconfirmed:
 		return fmt.Sprintf("the wall clock is %s log time, which exceeds --max-downtime (%v); "+
-			"correct the clock if it is wrong; run quipu clock reset if the nodes were down that long, "+
-			"or you restored a backup; "+
+			"correct the clock if it is wrong; "+
+			"run quipu clock reset if the nodes were down that long, or you restored a backup; "+
 			"otherwise they have started on an old copy of their data", relation(s.offset), k.Config.MaxDowntime)
 	case logTimeDiffers:
 		return fmt.Sprintf("the wall clock is %s log time; correct the clock or, if it is right, run quipu clock reset",
@@ -279,6 +279,10 @@ func (k *timekeeper) status() ClockStatus {
 	s := k.state()
 	t := s.logTime()
 	return ClockStatus{
-		LogTime: t, WallTime: t.Add(s.offset), LocalTime: t.Add(s.Local), Steps: s.Steps, Warning: k.warning(&s),
+		LogTime:   t,
+		WallTime:  t.Add(s.offset),
+		LocalTime: t.Add(s.Local),
+		Steps:     s.Steps,
+		Warning:   k.warning(&s),
 	}
 }

@@ -150,9 +150,8 @@ func (c *child) scheduleRestart(permanent bool) (delay time.Duration, restart bo
 	}
 	delay = c.restartBackoff.NextBackOff()
 	c.restarts++
-	c.record(EventRestarting,
-		fmt.Sprintf("in %s, restart %d of at most %d in a row", FormatDuration(delay), c.restarts, t.MaxRestarts),
-		func(p *ProgramStatus) { p.Restarts++ })
+	detail := fmt.Sprintf("in %s, restart %d of at most %d in a row", FormatDuration(delay), c.restarts, t.MaxRestarts)
+	c.record(EventRestarting, detail, func(p *ProgramStatus) { p.Restarts++ })
 	return delay, true
 }
 

@@ -278,8 +278,8 @@ func (l LocalCluster) nodeNames(prev *Status, nodeDirs []string) (names []string
 		return nil, fmt.Errorf("%s contains both cluster nodes (n1, n2, ...) and a single node's data from quipu serve: "+
 			"move the single node's files (NODE*, LOCK, wal, state*) to another directory and try again", l.Dir)
 	case datadir.HasNodeData(l.Dir):
-		return nil, fmt.Errorf(
-			"%s is the data directory of a single node (quipu serve): choose another directory for the cluster", l.Dir)
+		return nil, fmt.Errorf("%s is the data directory of a single node (quipu serve): "+
+			"choose another directory for the cluster", l.Dir)
 	case want == 0 && len(names) == 0:
 		want = defaultNodes
 	case want < 0:
@@ -369,7 +369,13 @@ func (l LocalCluster) nodeProgram(name, http, resp string, peer, advertised map[
 	}
 	command = append(command, flags...)
 	p := Program{
-		Name: name, Command: command, HTTP: http, RESP: resp, Peer: peer[name], LivePath: "/livez", ReadyPath: "/readyz",
+		Name:      name,
+		Command:   command,
+		HTTP:      http,
+		RESP:      resp,
+		Peer:      peer[name],
+		LivePath:  "/livez",
+		ReadyPath: "/readyz",
 	}
 	if l.Debug != "" && name == "n1" {
 		p.UnderDebugger = true

@@ -69,7 +69,11 @@ func (l *launcher) start(p *Program, logPath string) (*process, error) {
 	cmd.Stdout, cmd.Stderr = out, out
 	cmd.SysProcAttr = childProcAttr()
 	proc := &process{
-		cmd: cmd, startTime: time.Now(), logPath: logPath, logOffset: info.Size(), exited: make(chan struct{}),
+		cmd:       cmd,
+		startTime: time.Now(),
+		logPath:   logPath,
+		logOffset: info.Size(),
+		exited:    make(chan struct{}),
 	}
 	l.commands <- cmd
 	if err := <-l.results; err != nil {

@@ -89,7 +89,11 @@ func (c *child) reportRestore(ctx context.Context, rec *recovery) {
 	}
 
 	r := &RestoreReport{
-		ExitTime: rec.exitTime, ExitReason: rec.exitReason, DowntimeMs: downtime.Milliseconds(), Before: before, After: after,
+		ExitTime:   rec.exitTime,
+		ExitReason: rec.exitReason,
+		DowntimeMs: downtime.Milliseconds(),
+		Before:     before,
+		After:      after,
 	}
 	text := "in " + FormatDuration(downtime)
 	if err != nil {
@@ -121,8 +125,8 @@ func (c *child) doHousekeeping(ctx context.Context) {
 
 // fetchCounters fetches c's node counters from the node at addr, which may be any cluster member.
 func (c *child) fetchCounters(ctx context.Context, timeout time.Duration, addr string) (Counters, error) {
-	body, err := getJSON[wire.NodeCounters](ctx, c.supervisor.client, timeout, addr,
-		"/v1/nodes/"+url.PathEscape(c.Name)+"/counters")
+	path := "/v1/nodes/" + url.PathEscape(c.Name) + "/counters"
+	body, err := getJSON[wire.NodeCounters](ctx, c.supervisor.client, timeout, addr, path)
 	if err != nil {
 		return nil, err
 	}

@@ -137,8 +137,9 @@ func (s *Status) Programs() []*ProgramStatus {
 // s.RESP is the first node's address.
 func (s *Status) BalancesHTTPOnly() bool { return s.Balancer != nil && s.Balancer.RESP == "" }
 
-const httpOnlyNotice = "NGINX balances HTTP only, because its stream module is missing (Debian: " +
-	"libnginx-mod-stream). Connect Redis clients directly to a node."
+const httpOnlyNotice = "NGINX balances HTTP only, " +
+	"because its stream module is missing (Debian: libnginx-mod-stream). " +
+	"Connect Redis clients directly to a node."
 
 // Ready reports whether the cluster has finished starting and every program is currently ready.
 func (s *Status) Ready() bool { return s.State == StateReady && s.allReady() }

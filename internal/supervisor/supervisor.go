@@ -185,7 +185,11 @@ func (s *Supervisor) Run(ctx context.Context) error {
 // which are the baseline for the first restore reports.
 func (s *Supervisor) initialStatus() Status {
 	status := Status{
-		PID: os.Getpid(), Started: time.Now(), State: StateStarting, Database: s.cfg.Database, Detection: s.cfg.Detection,
+		PID:       os.Getpid(),
+		Started:   time.Now(),
+		State:     StateStarting,
+		Database:  s.cfg.Database,
+		Detection: s.cfg.Detection,
 	}
 	prev, err := ReadStatus(s.cfg.Dir)
 	if err != nil || prev.Database != s.cfg.Database {
@@ -193,7 +197,13 @@ func (s *Supervisor) initialStatus() Status {
 	}
 	for _, c := range s.children {
 		p := &ProgramStatus{
-			Name: c.Name, State: StateStarting, HTTP: c.HTTP, RESP: c.RESP, GRPC: c.GRPC, Peer: c.Peer, Log: c.logPath(),
+			Name:  c.Name,
+			State: StateStarting,
+			HTTP:  c.HTTP,
+			RESP:  c.RESP,
+			GRPC:  c.GRPC,
+			Peer:  c.Peer,
+			Log:   c.logPath(),
 		}
 		if !c.isNode {
 			status.Balancer = p

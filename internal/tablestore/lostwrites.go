@@ -112,8 +112,7 @@ func (o *owner) lostWritesError() error {
 	if !lost {
 		return nil
 	}
-	return &quipu.Error{Code: quipu.CodeShardStopped, Message: fmt.Sprintf(
-		"shard %d is stopped because the database lost acknowledged writes; "+
-			"repair the database and restart node %s, or restore a backup",
-		o.index, node)}
+	message := fmt.Sprintf("shard %d is stopped because the database lost acknowledged writes; "+
+		"repair the database and restart node %s, or restore a backup", o.index, node)
+	return &quipu.Error{Code: quipu.CodeShardStopped, Message: message}
 }

@@ -32,8 +32,8 @@ const (
 )
 
 var (
-	errRestoring = errors.New(
-		"a restore of this store is running or was interrupted; wait for it, or run quipu restore again")
+	errRestoring = errors.New("a restore of this store is running or was interrupted; " +
+		"wait for it, or run quipu restore again")
 	errNotEmpty = errors.New("the store is not empty: a node has used it, or a restore has completed; " +
 		"create another keyspace or table with quipu store init, and restore before starting any node")
 	errRestoreUnknown = errors.New("the outcome of the restore is unknown")

@@ -84,8 +84,8 @@ type Result struct {
 func (j *Op) Parse(headerID store.RequestID, allowHidden bool) (store.Op, error) {
 	kind, ok := batchKinds[j.Op]
 	if !ok {
-		return store.Op{}, quipu.Invalid("op", "must be one of %s, not %.64q",
-			strings.Join(slices.Sorted(maps.Keys(batchKinds)), ", "), j.Op)
+		names := strings.Join(slices.Sorted(maps.Keys(batchKinds)), ", ")
+		return store.Op{}, quipu.Invalid("op", "must be one of %s, not %.64q", names, j.Op)
 	}
 	op := store.Op{Kind: kind, Tenant: j.Tenant, Name: j.Name, IntegerOnly: j.IntegerOnly}
 	var options store.Options

@@ -34,9 +34,8 @@ func main() {
 
 func factories() (f otelcol.Factories, err error) {
 	// The Collector logs, but records no metrics or traces of its own.
-	f.Telemetry = telemetry.NewFactory(func() component.Config {
-		return &struct{}{}
-	}, telemetry.WithCreateLogger(newLogger))
+	emptyConfig := func() component.Config { return &struct{}{} }
+	f.Telemetry = telemetry.NewFactory(emptyConfig, telemetry.WithCreateLogger(newLogger))
 	if f.Receivers, err = otelcol.MakeFactoryMap(otlpreceiver.NewFactory()); err != nil {
 		return f, err
 	}

@@ -251,6 +251,6 @@ func (c *Client) Reservation(ctx context.Context, id string) (quipu.Reservation,
 
 // Reservations is like [Client.Quotas] for the open reservations whose IDs start with prefix.
 func (c *Client) Reservations(ctx context.Context, prefix string) iter.Seq2[quipu.OpenReservation, error] {
-	return paginate[quipu.OpenReservation](ctx, c,
-		get(c.tenantPath("reservations"), url.Values{"prefix": {prefix}}), "reservations")
+	request := get(c.tenantPath("reservations"), url.Values{"prefix": {prefix}})
+	return paginate[quipu.OpenReservation](ctx, c, request, "reservations")
 }

@@ -58,9 +58,10 @@ func (q *UsageQuery) validate() error {
 
 func (q *UsageQuery) values() url.Values {
 	values := url.Values{"name": {q.Name}}
-	for name, value := range map[string]string{
+	optional := map[string]string{
 		"from": q.From, "to": q.To, "step": q.Step, "by": strings.Join(q.By, ","), "kind": q.Kind,
-	} {
+	}
+	for name, value := range optional {
 		if value != "" {
 			values.Set(name, value)
 		}
@@ -122,8 +123,8 @@ func (c *Client) EraseSubject(ctx context.Context, subject string) error {
 	if subject == "" {
 		return quipu.Invalid("subject", "is empty")
 	}
-	return c.do(ctx, transport.Request{Method: http.MethodDelete, Path: c.tenantPath("subjects", subject)},
-		nil, nil, "erased")
+	request := transport.Request{Method: http.MethodDelete, Path: c.tenantPath("subjects", subject)}
+	return c.do(ctx, request, nil, nil, "erased")
 }
 
 // UsageNames iterates over the names that have history and start with prefix, fetching pages as needed. It stops after

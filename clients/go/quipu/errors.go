@@ -141,53 +141,137 @@ func (c Code) Outcome() Outcome {
 func (c Code) Retryable() bool { return c >= CodeBusy }
 
 var codeTexts = map[Code]struct{ name, text string }{
-	CodeOK:           {"ok", "applied"},
-	CodeWrongKind:    {"wrong-kind", "the name holds the wrong kind of value"},
-	CodeOverflow:     {"overflow", "the value would overflow a signed 64-bit integer"},
-	CodeOutOfBounds:  {"out-of-bounds", "the value would be out of bounds"},
-	CodePrecondition: {"precondition-failed", "the precondition failed"},
-	CodeIDReused:     {"id-reused", "the request ID was already used for a different operation on this name"},
+	CodeOK: {
+		name: "ok",
+		text: "applied",
+	},
+	CodeWrongKind: {
+		name: "wrong-kind",
+		text: "the name holds the wrong kind of value",
+	},
+	CodeOverflow: {
+		name: "overflow",
+		text: "the value would overflow a signed 64-bit integer",
+	},
+	CodeOutOfBounds: {
+		name: "out-of-bounds",
+		text: "the value would be out of bounds",
+	},
+	CodePrecondition: {
+		name: "precondition-failed",
+		text: "the precondition failed",
+	},
+	CodeIDReused: {
+		name: "id-reused",
+		text: "the request ID was already used for a different operation on this name",
+	},
 	CodeIDExpired: {
-		"id-expired", "the request ID is older than the retention period; if it is new, see quipu clock status",
+		name: "id-expired",
+		text: "the request ID is older than the retention period; if it is new, see quipu clock status",
 	},
 	CodeIDAhead: {
-		"id-ahead", "the request ID's timestamp is too far in the future; check the client's clock and quipu clock status",
+		name: "id-ahead",
+		text: "the request ID's timestamp is too far in the future; check the client's clock and quipu clock status",
 	},
-	CodeAborted: {"aborted", "another operation in the atomic batch was rejected"},
+	CodeAborted: {
+		name: "aborted",
+		text: "another operation in the atomic batch was rejected",
+	},
 	CodeTooManyNames: {
-		"too-many-names", "the tenant has reached its limit of names; delete a name or raise --tenant-max-names",
+		name: "too-many-names",
+		text: "the tenant has reached its limit of names; delete a name or raise --tenant-max-names",
 	},
-	CodeNotInteger:  {"not-integer", "the value of the counter or field is not an integer"},
-	CodeRateLimited: {"rate-limited", "the tenant has exceeded its rate limit; nothing was applied"},
-	CodeInvalid:     {"invalid", "the request is malformed"},
-	CodeReserved:    {"reserved", "tenants whose name begins with _ can't be written"},
-	CodeTooLarge:    {"too-large", "a size limit was exceeded"},
-	CodeUnsupported: {"unsupported", "this store does not support the request"},
-	CodeBusy:        {"busy", "the node's queue is full; nothing was applied"},
+	CodeNotInteger: {
+		name: "not-integer",
+		text: "the value of the counter or field is not an integer",
+	},
+	CodeRateLimited: {
+		name: "rate-limited",
+		text: "the tenant has exceeded its rate limit; nothing was applied",
+	},
+	CodeInvalid: {
+		name: "invalid",
+		text: "the request is malformed",
+	},
+	CodeReserved: {
+		name: "reserved",
+		text: "tenants whose name begins with _ can't be written",
+	},
+	CodeTooLarge: {
+		name: "too-large",
+		text: "a size limit was exceeded",
+	},
+	CodeUnsupported: {
+		name: "unsupported",
+		text: "this store does not support the request",
+	},
+	CodeBusy: {
+		name: "busy",
+		text: "the node's queue is full; nothing was applied",
+	},
 	CodeNotReady: {
-		"not-ready", "the node is not ready (see /readyz) or an upgrade is unfinished; nothing was applied",
+		name: "not-ready",
+		text: "the node is not ready (see /readyz) or an upgrade is unfinished; nothing was applied",
 	},
-	CodeDiskFull:   {"disk-full", "the node has too little free disk space; nothing was applied"},
-	CodeDeadline:   {"deadline", "the deadline passed before the operation was sent; nothing was applied"},
-	CodeNoMajority: {"no-majority", "this node cannot reach a majority of its cluster; nothing was applied"},
-	CodeUnknown:    {"unknown", "the outcome is unknown: retry with the same request ID"},
+	CodeDiskFull: {
+		name: "disk-full",
+		text: "the node has too little free disk space; nothing was applied",
+	},
+	CodeDeadline: {
+		name: "deadline",
+		text: "the deadline passed before the operation was sent; nothing was applied",
+	},
+	CodeNoMajority: {
+		name: "no-majority",
+		text: "this node cannot reach a majority of its cluster; nothing was applied",
+	},
+	CodeUnknown: {
+		name: "unknown",
+		text: "the outcome is unknown: retry with the same request ID",
+	},
 
 	CodeUnavailable: {
-		"unavailable", "this node cannot reach the database or the node that owns the tenant; nothing was applied",
+		name: "unavailable",
+		text: "this node cannot reach the database or the node that owns the tenant; nothing was applied",
 	},
 	CodeShardStopped: {
-		"shard-stopped", "the tenant's shard is stopped because the database lost writes; nothing was applied",
+		name: "shard-stopped",
+		text: "the tenant's shard is stopped because the database lost writes; nothing was applied",
 	},
-	CodeReadOnly: {"read-only", "the node was started with --read-only; nothing was applied"},
+	CodeReadOnly: {
+		name: "read-only",
+		text: "the node was started with --read-only; nothing was applied",
+	},
 
-	CodeQuotaExceeded:     {"quota-exceeded", "the amount exceeds the remainder of the quota; nothing was consumed"},
-	CodeNoReservation:     {"no-reservation", "the reservation does not exist"},
-	CodeReservationClosed: {"reservation-closed", "the reservation is no longer open"},
-	CodeNoQuota:           {"no-quota", "the quota does not exist"},
-	CodeReservationOpen:   {"reservation-open", "the quota has an open reservation"},
+	CodeQuotaExceeded: {
+		name: "quota-exceeded",
+		text: "the amount exceeds the remainder of the quota; nothing was consumed",
+	},
+	CodeNoReservation: {
+		name: "no-reservation",
+		text: "the reservation does not exist",
+	},
+	CodeReservationClosed: {
+		name: "reservation-closed",
+		text: "the reservation is no longer open",
+	},
+	CodeNoQuota: {
+		name: "no-quota",
+		text: "the quota does not exist",
+	},
+	CodeReservationOpen: {
+		name: "reservation-open",
+		text: "the quota has an open reservation",
+	},
 
-	CodeUnauthenticated: {"unauthenticated", "the token is missing, unknown, revoked or expired"},
-	CodeForbidden:       {"forbidden", "the token does not allow this operation on this tenant"},
+	CodeUnauthenticated: {
+		name: "unauthenticated",
+		text: "the token is missing, unknown, revoked or expired",
+	},
+	CodeForbidden: {
+		name: "forbidden",
+		text: "the token does not allow this operation on this tenant",
+	},
 }
 
 // String returns the code's stable short name, such as "out-of-bounds". HTTP error responses use the

@@ -23,9 +23,10 @@ var static embed.FS
 
 // contentSecurityPolicy allows only the dashboard's own files and API. It forbids inline scripts and styles, framing,
 // form submission, and the DOM functions that parse strings as HTML.
-const contentSecurityPolicy = "default-src 'none'; script-src 'self'; style-src 'self'; " +
-	"img-src 'self'; connect-src 'self'; base-uri 'none'; form-action 'none'; " +
-	"frame-ancestors 'none'; require-trusted-types-for 'script'; trusted-types 'none'"
+const contentSecurityPolicy = "default-src 'none'; " +
+	"script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; " +
+	"base-uri 'none'; form-action 'none'; frame-ancestors 'none'; " +
+	"require-trusted-types-for 'script'; trusted-types 'none'"
 
 // contentTypes replaces mime.TypeByExtension, whose result depends on the machine.
 var contentTypes = map[string]string{

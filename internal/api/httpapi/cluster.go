@@ -115,8 +115,8 @@ func (a clusterAPI) routes() []route {
 
 var afterParam = queryParameter{
 	name: "after", schema: &huma.Schema{Type: huma.TypeArray, Items: asName(stringOf())},
-	description: "The ID of an earlier backup. If it is of this cluster, " +
-		"but newer than the cluster's data, the status is 409.",
+	description: "The ID of an earlier backup. " +
+		"If it is of this cluster, but newer than the cluster's data, the status is 409.",
 }
 
 // handleBackup streams a backup. After the first write, the only way to report an error is to abort

@@ -43,8 +43,8 @@ func TestRejectedEventsAreVisible(t *testing.T) {
 			t.Fatal(err)
 		}
 		const events = `{"events":[{"id":"1","name":"c"},{"id":"1","name":"c","value":2},` +
-			`{"id":"2","name":"d","labels":{"k":"v"},"time":"2999-01-01T00:00:00Z"},{"id":"3",` +
-			`"name":"d","time":"2999-01-01T00:00:00Z"}]}`
+			`{"id":"2","name":"d","labels":{"k":"v"},"time":"2999-01-01T00:00:00Z"},` +
+			`{"id":"3","name":"d","time":"2999-01-01T00:00:00Z"}]}`
 		for _, tenant := range []string{"a", "a", "b"} {
 			doRequest(s.Handler(), "POST", "/v1/tenants/"+tenant+"/events", events)
 		}
@@ -131,8 +131,8 @@ func TestMalformedEvents(t *testing.T) {
 
 // FuzzEvents checks that a body is either rejected without any change, or that a retry of it counts nothing.
 func FuzzEvents(f *testing.F) {
-	f.Add(`{"events":[{"id":"1","name":"c","labels":{"a":"b"},"value":-0.5},{"id":"2",` +
-		`"name":"s","item":"x","time":"2026-03-01T00:00:00Z"}]}`)
+	f.Add(`{"events":[{"id":"1","name":"c","labels":{"a":"b"},"value":-0.5},` +
+		`{"id":"2","name":"s","item":"x","time":"2026-03-01T00:00:00Z"}]}`)
 	for event := range malformedEvents {
 		f.Add(`{"events":[` + event + `]}`)
 	}

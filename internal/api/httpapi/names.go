@@ -41,17 +41,20 @@ func (a nameAPI) counterRoutes() []route {
 
 func (a nameAPI) itemSetRoutes() []route {
 	const sets, set = tenantPath + "/sets", tenantPath + "/sets/{name}"
+	const addItemsSummary = "Atomically add items to a set (up to 512 KiB with a table store). Duplicates count once."
+	addItems := route{
+		rule:     auth.TenantWrite,
+		handler:  a.handleAddItems,
+		request:  addItemsJSON{},
+		response: addItemsResponseJSON{},
+		writes:   true,
+	}
 	return tagged("sets",
 		endpoint("GET", sets, "listSets", "List sets, sorted by name.",
 			a.listRoute(store.ListNames, store.TypeSet)),
 		endpoint("GET", set+"/items", "listItems", "List the items of a set in sorted order.",
 			a.listRoute(store.ListItems, store.TypeSet)),
-		endpoint("POST", set+"/items",
-			"addItems", "Atomically add items to a set (up to 512 KiB with a table store). Duplicates count once.",
-			route{
-				rule: auth.TenantWrite, handler: a.handleAddItems, request: addItemsJSON{},
-				response: addItemsResponseJSON{}, writes: true,
-			}),
+		endpoint("POST", set+"/items", "addItems", addItemsSummary, addItems),
 		endpoint("PUT", set+"/items/{item}", "addItem", "Add one item.",
 			writeRoute(a, store.OpAddItem, noBody)),
 		endpoint("DELETE", set+"/items/{item}", "removeItem", "Remove one item.",
@@ -87,18 +90,23 @@ func (a nameAPI) hashRoutes() []route {
 }
 
 func (a nameAPI) tenantRoutes() []route {
+	list := route{
+		rule:     auth.AnyToken,
+		handler:  a.handleList(store.ListTenants, store.TypeNone),
+		query:    pageQuery,
+		response: tenantsJSON{},
+	}
+	const dropSummary = "Delete all data of a tenant, including its usage history, quotas and time zone."
+	drop := route{
+		rule:            auth.TenantAdmin,
+		handler:         a.handleDropTenant,
+		response:        writeResponseJSON{},
+		writes:          true,
+		noPreconditions: true,
+	}
 	return tagged("tenants",
-		endpoint("GET", "/v1/tenants", "listTenants", "List tenants.",
-			route{
-				rule: auth.AnyToken, handler: a.handleList(store.ListTenants, store.TypeNone),
-				query: pageQuery, response: tenantsJSON{},
-			}),
-		endpoint("DELETE", tenantPath,
-			"dropTenant", "Delete all data of a tenant, including its usage history, quotas and time zone.",
-			route{
-				rule: auth.TenantAdmin, handler: a.handleDropTenant, response: writeResponseJSON{},
-				writes: true, noPreconditions: true,
-			}),
+		endpoint("GET", "/v1/tenants", "listTenants", "List tenants.", list),
+		endpoint("DELETE", tenantPath, "dropTenant", dropSummary, drop),
 	)
 }
 

@@ -76,9 +76,12 @@ var pathParameter = regexp.MustCompile(`\{(\w+)\}`)
 // operation returns the OpenAPI description of the route and adds its schemas to registry.
 func (r *route) operation(registry huma.Registry) *huma.Operation {
 	op := &huma.Operation{
-		Method: r.method, Path: strings.TrimSuffix(r.path, "{$}"), OperationID: r.id,
-		Summary: r.summary, Tags: []string{r.tag},
-		Responses: make(map[string]*huma.Response),
+		Method:      r.method,
+		Path:        strings.TrimSuffix(r.path, "{$}"),
+		OperationID: r.id,
+		Summary:     r.summary,
+		Tags:        []string{r.tag},
+		Responses:   make(map[string]*huma.Response),
 	}
 	for _, m := range pathParameter.FindAllStringSubmatch(r.path, -1) {
 		schema := asName(stringOf())
@@ -86,8 +89,8 @@ func (r *route) operation(registry huma.Registry) *huma.Operation {
 			asSubject(schema)
 		}
 		description := fmt.Sprintf("1 to %d bytes of UTF-8 without control characters, percent-encoded.", *schema.MaxLength)
-		op.Parameters = append(op.Parameters,
-			&huma.Param{Name: m[1], In: "path", Required: true, Schema: schema, Description: description})
+		param := &huma.Param{Name: m[1], In: "path", Required: true, Schema: schema, Description: description}
+		op.Parameters = append(op.Parameters, param)
 	}
 	for _, q := range r.query {
 		op.Parameters = append(op.Parameters, q.describe())
@@ -182,10 +185,12 @@ func (r *route) successResponse(registry huma.Registry) *huma.Response {
 	}
 	if r.writes {
 		out.Headers["Idempotency-Replayed"] = &huma.Param{
-			Description: "'true' if the request only repeated applied writes.", Schema: stringOf(),
+			Description: "'true' if the request only repeated applied writes.",
+			Schema:      stringOf(),
 		}
 		out.Headers["Idempotency-Expires"] = &huma.Param{
-			Description: "The request ID is retained at least until this time.", Schema: stringOf(),
+			Description: "The request ID is retained at least until this time.",
+			Schema:      stringOf(),
 		}
 	}
 	return out
@@ -193,7 +198,8 @@ func (r *route) successResponse(registry huma.Registry) *huma.Response {
 
 func (r *route) errorResponse(registry huma.Registry, status int) *huma.Response {
 	out := &huma.Response{
-		Description: http.StatusText(status), Content: content("application/problem+json", schemaOf(registry, problem{})),
+		Description: http.StatusText(status),
+		Content:     content("application/problem+json", schemaOf(registry, problem{})),
 	}
 	switch {
 	case r.id == "postItems" && status == http.StatusBadRequest:

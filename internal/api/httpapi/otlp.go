@@ -206,7 +206,8 @@ func describeOTLP(registry huma.Registry, op *huma.Operation) {
 	op.RequestBody = &huma.RequestBody{
 		Description: "An ExportMetricsServiceRequest, optionally with Content-Encoding: gzip. " +
 			"At most 16 MiB after decompression.",
-		Required: true, Content: bodies(map[string]any{}),
+		Required: true,
+		Content:  bodies(map[string]any{}),
 	}
 	delete(op.Responses, "408")
 	delete(op.Responses, "507")

@@ -50,8 +50,11 @@ func (p *problem) Error() string { return p.Detail }
 // statusProblem returns a problem that has no quipu.Code. Nothing was applied, and a retry does not help.
 func statusProblem(status int, problemType, detail string) *problem {
 	return &problem{Problem: quipu.Problem{
-		Type: problemType, Title: http.StatusText(status), Status: quipu.StatusCode(status),
-		Detail: detail, Outcome: quipu.NotApplied.String(),
+		Type:    problemType,
+		Title:   http.StatusText(status),
+		Status:  quipu.StatusCode(status),
+		Detail:  detail,
+		Outcome: quipu.NotApplied.String(),
 	}}
 }
 

@@ -175,8 +175,8 @@ func numberParameter(r *http.Request, name string) (*wire.Number, error) {
 
 var minShareParam = queryParameter{
 	name: "minShare", schema: &huma.Schema{Type: huma.TypeNumber, Minimum: new(-roundsToZero), Maximum: new(1.0)},
-	description: "Return only the quotas that have used at least this share of their limit, " +
-		"such as 0.8. Reservations do not count.",
+	description: "Return only the quotas that have used at least this share of their limit, such as 0.8. " +
+		"Reservations do not count.",
 }
 
 // parseMinShare returns 0 if the parameter is absent. It rejects a percentage such as 80, which

@@ -24,7 +24,9 @@ import (
 
 // errBodyTimeout means that the body did not arrive within Config.ReadTimeout. The client may retry.
 var errBodyTimeout = &quipu.Error{
-	Code: quipu.CodeDeadline, Field: "body", Message: "timed out reading the body; nothing was applied",
+	Code:    quipu.CodeDeadline,
+	Field:   "body",
+	Message: "timed out reading the body; nothing was applied",
 }
 
 var errBodyTooLarge = &quipu.Error{
@@ -196,7 +198,9 @@ func eachElement(d *jsontext.Decoder, field, noun string, maxLen int, decodeNext
 	for i := 0; d.PeekKind() != ']'; i++ {
 		if i == maxLen {
 			return &quipu.Error{
-				Code: quipu.CodeTooLarge, Field: field, Message: fmt.Sprintf("%s has more than %d %s", field, maxLen, noun),
+				Code:    quipu.CodeTooLarge,
+				Field:   field,
+				Message: fmt.Sprintf("%s has more than %d %s", field, maxLen, noun),
 			}
 		}
 		if err := decodeNext(i); err != nil {
@@ -211,7 +215,9 @@ func eachElement(d *jsontext.Decoder, field, noun string, maxLen int, decodeNext
 func elementError(err error, prefix, noun string, i int) error {
 	e := store.AsError(err)
 	return &quipu.Error{
-		Code: e.Code, Field: fmt.Sprintf("%s%d/%s", prefix, i, e.Field), Message: fmt.Sprintf("%s %d: %v", noun, i, e),
+		Code:    e.Code,
+		Field:   fmt.Sprintf("%s%d/%s", prefix, i, e.Field),
+		Message: fmt.Sprintf("%s %d: %v", noun, i, e),
 	}
 }
 

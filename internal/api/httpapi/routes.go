@@ -71,11 +71,16 @@ var (
 	limitParam  = queryParameter{
 		name: "limit", description: "Maximum entries per page.",
 		schema: &huma.Schema{
-			Type: huma.TypeInteger, Minimum: new(1.0), Maximum: new(float64(limit.ListPage)), Default: defaultPageSize,
+			Type:    huma.TypeInteger,
+			Minimum: new(1.0),
+			Maximum: new(float64(limit.ListPage)),
+			Default: defaultPageSize,
 		},
 	}
 	cursorParam = queryParameter{
-		name: "cursor", schema: matching(base64Pattern), description: "Cursor returned with the previous page.",
+		name:        "cursor",
+		schema:      matching(base64Pattern),
+		description: "Cursor returned with the previous page.",
 	}
 )
 

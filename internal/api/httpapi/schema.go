@@ -66,7 +66,8 @@ func matching(pattern string) *huma.Schema {
 // when returns the rule that an object satisfies then if its field has one of the values.
 func when(field string, values []string, then object) object {
 	return object{
-		"if": object{"required": []string{field}, "properties": object{field: object{"enum": values}}}, "then": then,
+		"if":   object{"required": []string{field}, "properties": object{field: object{"enum": values}}},
+		"then": then,
 	}
 }
 
@@ -143,7 +144,8 @@ type numberSchema struct{}
 func (numberSchema) Schema(huma.Registry) *huma.Schema {
 	// The bounds in huma.Schema are floats, which would be rounded.
 	return &huma.Schema{
-		Type: huma.TypeNumber, Extensions: object{"minimum": int64(math.MinInt64), "exclusiveMaximum": uint64(1 << 63)},
+		Type:       huma.TypeNumber,
+		Extensions: object{"minimum": int64(math.MinInt64), "exclusiveMaximum": uint64(1 << 63)},
 	}
 }
 

@@ -223,9 +223,15 @@ type atomicStats struct {
 func (s *Server) Stats() Stats {
 	c := &s.stats
 	return Stats{
-		Requests: c.requests.Load(), ClientErrors: c.clientErrors.Load(), ServerErrors: c.serverErrors.Load(),
-		Microseconds: c.micros.Load(), BytesIn: c.bytesIn.Load(), BytesOut: c.bytesOut.Load(),
-		OtherCluster: c.otherCluster.Load(), Shed: s.limiter.Rejected(), DelayedAccepts: c.delayedAccepts.Load(),
+		Requests:       c.requests.Load(),
+		ClientErrors:   c.clientErrors.Load(),
+		ServerErrors:   c.serverErrors.Load(),
+		Microseconds:   c.micros.Load(),
+		BytesIn:        c.bytesIn.Load(),
+		BytesOut:       c.bytesOut.Load(),
+		OtherCluster:   c.otherCluster.Load(),
+		Shed:           s.limiter.Rejected(),
+		DelayedAccepts: c.delayedAccepts.Load(),
 	}
 }
 

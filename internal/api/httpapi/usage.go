@@ -70,23 +70,32 @@ func (a usageAPI) routes() []route {
 
 var usageQuery = []queryParameter{
 	{
-		name: "name", schema: asMetric(stringOf()), required: true,
+		name:        "name",
+		schema:      asMetric(stringOf()),
+		required:    true,
 		description: "Name of the counter or set, without labels.",
 	},
 	{
-		name: "from", schema: timeBound,
+		name:        "from",
+		schema:      timeBound,
 		description: "Start of the range: a date, or an RFC 3339 time of a whole hour (for sets, day).",
 	},
 	{
-		name: "to", schema: timeBound,
+		name:        "to",
+		schema:      timeBound,
 		description: "Exclusive end of the range. An omitted bound is that of the retained history.",
 	},
 	{
-		name: "step", schema: stringOf("minute", "hour", "day", "week", "month", "year", "total"),
+		name:   "step",
+		schema: stringOf("minute", "hour", "day", "week", "month", "year", "total"),
 		description: "Length of a period (default day, or total with top). Sets have no hours. " +
 			"Minutes are kept for two hours, only for request metrics, by service and status.",
 	},
-	{name: "subject", schema: asSubject(stringOf()), description: "Count only the events of this subject."},
+	{
+		name:        "subject",
+		schema:      asSubject(stringOf()),
+		description: "Count only the events of this subject.",
+	},
 	{
 		name:        "label",
 		description: "Count only the series with this label, as NAME=VALUE. Several values of one name are alternatives.",
@@ -95,20 +104,31 @@ var usageQuery = []queryParameter{
 		},
 	},
 	{
-		name: "by", schema: labelList,
+		name:        "by",
+		schema:      labelList,
 		description: "What to keep apart, separated by commas: subject, label names, or * for all labels.",
 	},
-	{name: "top", schema: countUpTo(limit.UsageTop), description: "Return only this many rows with the largest values."},
 	{
-		name: "limit", schema: countUpTo(limit.UsageRows),
+		name:        "top",
+		schema:      countUpTo(limit.UsageTop),
+		description: "Return only this many rows with the largest values.",
+	},
+	{
+		name:        "limit",
+		schema:      countUpTo(limit.UsageRows),
 		description: "Return pages of at most this many rows (default: no pages).",
 	},
 	cursorParam,
 	{
-		name: "kind", schema: stringOf("counter", "set"),
+		name:        "kind",
+		schema:      stringOf("counter", "set"),
 		description: "Needed only if the name has history both as a counter and as a set.",
 	},
-	{name: "format", schema: stringOf("json", "csv"), description: "Format of the response (default json)."},
+	{
+		name:        "format",
+		schema:      stringOf("json", "csv"),
+		description: "Format of the response (default json).",
+	},
 }
 
 var (
@@ -244,9 +264,9 @@ func (a usageAPI) handleSetTimeZone(w http.ResponseWriter, r *http.Request) erro
 		case calendar.Location.String() == body.TimeZone:
 			return a.writeCalendar(w, r, calendar)
 		default:
-			return conflictProblem(&quipu.Error{Code: quipu.CodePrecondition, Field: "timeZone", Message: fmt.Sprintf(
-				"tenant %q already has the time zone %v, which cannot change until the tenant is deleted",
-				tenant, calendar.Location)})
+			message := fmt.Sprintf("tenant %q already has the time zone %v, which cannot change until the tenant is deleted",
+				tenant, calendar.Location)
+			return conflictProblem(&quipu.Error{Code: quipu.CodePrecondition, Field: "timeZone", Message: message})
 		}
 	})
 }

@@ -87,9 +87,8 @@ func (l *concurrencyLimiter) acquire(client clientKey, now time.Time) (p permit,
 	}
 	l.total++
 	l.byClient[client] = own
-	return permit{
-		client: client, start: now, position: l.total, successes: l.successes, light: own*clients < l.total,
-	}, true
+	granted := permit{client: client, start: now, position: l.total, successes: l.successes, light: own*clients < l.total}
+	return granted, true
 }
 
 // release ends a request. err is its error, and abandoned reports whether the client has left.

@@ -76,9 +76,9 @@ func (a writeAccess) errorText() string {
 const (
 	errNoScript        = "NOSCRIPT No matching script. Please use EVAL."
 	errCallBusy        = "BUSY the node's queue, or a commit's capacity for scripts, is full; the command was not applied"
-	errEffectsTooLarge = "ERR the writes and the reply of a script, " +
-		"or of a transaction that lists a set or a hash, are limited to 256 KiB, " +
-		"the reply under QUIPU.ONCE to 4 KiB, and a transaction to one log entry; the command was not applied"
+	errEffectsTooLarge = "ERR the writes and the reply of a script, or of a transaction that lists a set or a hash, " +
+		"are limited to 256 KiB, the reply under QUIPU.ONCE to 4 KiB, and a transaction to one log entry; " +
+		"the command was not applied"
 
 	// digestBytes is the length of a script's digest, which is its SHA-1 hash in hexadecimal.
 	digestBytes = 2 * sha1.Size

@@ -250,13 +250,24 @@ func replyClientInfo(b *burst, c *client) string {
 // ignores the new values.
 func (s *Server) configParams() map[string]string {
 	return map[string]string{
-		"save": "", "appendonly": "yes", "appendfsync": "always", "maxmemory": "0", "maxmemory-policy": "noeviction",
-		"databases": strconv.Itoa(advertisedDatabases), "maxclients": strconv.Itoa(s.cfg.MaxConnections),
+		"save":                      "",
+		"appendonly":                "yes",
+		"appendfsync":               "always",
+		"maxmemory":                 "0",
+		"maxmemory-policy":          "noeviction",
+		"databases":                 strconv.Itoa(advertisedDatabases),
+		"maxclients":                strconv.Itoa(s.cfg.MaxConnections),
 		"cluster-enabled":           "no",
-		"latency-monitor-threshold": "0", "slowlog-log-slower-than": "-1", // both mean disabled
-		"timeout": "0", "set-max-intset-entries": "512", "proto-max-bulk-len": "16777216", "slave-read-only": "yes",
-		"lazyfree-lazy-expire": "no", "lazyfree-lazy-server-del": "no",
-		"lazyfree-lazy-user-flush": "no", "active-expire": "yes",
+		"latency-monitor-threshold": "0",  // disabled
+		"slowlog-log-slower-than":   "-1", // disabled
+		"timeout":                   "0",
+		"set-max-intset-entries":    "512",
+		"proto-max-bulk-len":        "16777216",
+		"slave-read-only":           "yes",
+		"lazyfree-lazy-expire":      "no",
+		"lazyfree-lazy-server-del":  "no",
+		"lazyfree-lazy-user-flush":  "no",
+		"active-expire":             "yes",
 	}
 }
 

@@ -167,7 +167,10 @@ func newCommandTable() commandTable {
 		{name: "dbsize", arity: 1, rule: auth.TenantRead, flags: cmdRead, run: runDBSize},
 		{name: "flushdb", arity: -1, rule: auth.TenantAdmin, flags: cmdWrite, control: planFlushDB},
 		{name: "flushall", arity: -1, rule: auth.ClusterAdmin, flags: cmdWrite, control: planFlushAll},
-		{name: "eval", arity: -3, rule: auth.TenantRead, flags: cmdWrite | cmdScript, control: planEval(procEval, mayWrite)},
+		{
+			name: "eval", arity: -3, rule: auth.TenantRead, flags: cmdWrite | cmdScript,
+			control: planEval(procEval, mayWrite),
+		},
 		{
 			name: "evalsha", arity: -3, rule: auth.TenantRead, flags: cmdWrite | cmdScript,
 			control: planEval(procEvalSHA, mayWrite),

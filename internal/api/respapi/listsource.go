@@ -68,8 +68,8 @@ const (
 	entrySteps = 25
 )
 
-var errListingLimit = errors.New(
-	"the listings are too large for a script or a transaction; use SSCAN or HSCAN outside of it")
+var errListingLimit = errors.New("the listings are too large for a script or a transaction; " +
+	"use SSCAN or HSCAN outside of it")
 
 func (s *txSource) read(_ context.Context, ops []store.Op, results []store.Result) error {
 	s.tx.Do(ops, false /* allOrNothing */, results)

@@ -71,16 +71,16 @@ func TestNumberCommands(t *testing.T) {
 		"HSET h f 1 g x;HSET h f 1 \"\" 2;EXISTS h": "-" + errNotNumber +
 			" -ERR invalid field: is empty: must be 1 to 512 bytes :0",
 
-		"QUIPU.ONCE i INCRBYFLOAT a 0.5;QUIPU.ONCE i INCRBYFLOAT a 0.50;QUIPU.ONCE i " +
-			"INCRBYFLOAT a 0.25": "$3 0.5 $3 0.5 " + reused,
-		"QUIPU.ONCE i HINCRBYFLOAT h f 0.5;HINCRBYFLOAT h f 1;QUIPU.ONCE i " +
-			"HINCRBYFLOAT h f 0.5": "$3 0.5 $3 1.5 $3 0.5",
-		"QUIPU.ONCE i HSET h f 1 g 2;HDEL h f;QUIPU.ONCE i REPLAYED HSET h f 1 " +
-			"g 2;HKEYS h": ":2 :1 *2 :1 :2 *1 $1 g",
-		"QUIPU.ONCE i HSET h f 1;QUIPU.ONCE i HSET h f 2 " +
-			"g 2;HLEN h": ":1 " + reused + " :1",
-		"SET a 1;QUIPU.ONCE i RENAME a b;SET a 2;QUIPU.ONCE i RENAME a " +
-			"b;MGET a b": "+OK +OK +OK +OK *2 $1 2 $1 1",
+		"QUIPU.ONCE i INCRBYFLOAT a 0.5;QUIPU.ONCE i INCRBYFLOAT a 0.50;" +
+			"QUIPU.ONCE i INCRBYFLOAT a 0.25": "$3 0.5 $3 0.5 " + reused,
+		"QUIPU.ONCE i HINCRBYFLOAT h f 0.5;HINCRBYFLOAT h f 1;" +
+			"QUIPU.ONCE i HINCRBYFLOAT h f 0.5": "$3 0.5 $3 1.5 $3 0.5",
+		"QUIPU.ONCE i HSET h f 1 g 2;HDEL h f;" +
+			"QUIPU.ONCE i REPLAYED HSET h f 1 g 2;HKEYS h": ":2 :1 *2 :1 :2 *1 $1 g",
+		"QUIPU.ONCE i HSET h f 1;" +
+			"QUIPU.ONCE i HSET h f 2 g 2;HLEN h": ":1 " + reused + " :1",
+		"SET a 1;QUIPU.ONCE i RENAME a b;SET a 2;" +
+			"QUIPU.ONCE i RENAME a b;MGET a b": "+OK +OK +OK +OK *2 $1 2 $1 1",
 		"SET a 1;QUIPU.ONCE i RENAMENX a b;QUIPU.ONCE i RENAMENX a b": "+OK :1 :1",
 
 		"LPUSH l 1": "-ERR unknown command 'LPUSH': " +

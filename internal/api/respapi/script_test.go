@@ -137,13 +137,13 @@ func TestScripts(t *testing.T) {
 
 			// Request IDs.
 			{
-				"QUIPU.ONCE k1 REPLAYED " + evalIncr + " ; SCRIPT FLUSH ; QUIPU.ONCE k1 REPLAYED EVALSHA " +
-					sha(incr) + " 1 a ; GET a",
+				"QUIPU.ONCE k1 REPLAYED " + evalIncr + " ; SCRIPT FLUSH ; " +
+					"QUIPU.ONCE k1 REPLAYED EVALSHA " + sha(incr) + " 1 a ; GET a",
 				`\*2 :0 :1 +OK \*2 :1 :1 $1 1`,
 			},
 			{
-				"QUIPU.ONCE k2 REPLAYED EVALSHA " + sha(incr) + " 1 a ; SADD a x ; QUIPU.ONCE k2 " +
-					evalIncr + " ; DEL a ; QUIPU.ONCE k2 " + evalIncr,
+				"QUIPU.ONCE k2 REPLAYED EVALSHA " + sha(incr) + " 1 a ; SADD a x ; " +
+					"QUIPU.ONCE k2 " + evalIncr + " ; DEL a ; QUIPU.ONCE k2 " + evalIncr,
 				"-" + errNoScript + " :1 -WRONGTYPE * :1 :1",
 			},
 			{

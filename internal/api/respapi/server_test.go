@@ -146,8 +146,8 @@ func TestCommands(t *testing.T) {
 			},
 			{
 				"MULTI\r\nINCR\r\nEXEC",
-				"+OK -ERR wrong number of arguments for 'incr' command -EXECABORT Transaction " +
-					"discarded because of previous errors. ",
+				"+OK -ERR wrong number of arguments for 'incr' command " +
+					"-EXECABORT Transaction discarded because of previous errors. ",
 			},
 			{
 				"EXEC\r\nDISCARD\r\nMULTI\r\nMULTI\r\nDISCARD",

@@ -58,7 +58,9 @@ var start = time.Date(2030, 1, 1, 0, 0, 0, 0, time.UTC)
 // New returns a Fixture. When the test ends, it checks that the log contains no secret.
 func New(t testing.TB) *Fixture {
 	f := &Fixture{
-		t: t, tokens: map[string]auth.Token{}, secrets: map[string]string{"unknown": new(auth.Token).GenerateSecret()},
+		t:       t,
+		tokens:  map[string]auth.Token{},
+		secrets: map[string]string{"unknown": new(auth.Token).GenerateSecret()},
 	}
 	f.Guard = auth.NewGuard(auth.Config{
 		Tokens: f.set.Load,

@@ -60,7 +60,10 @@ func Open(cfg lease.Config) (*Service, error) {
 		return nil, fmt.Errorf("etcd: %w", err)
 	}
 	return &Service{
-		client: client, prefix: cfg.Path + "/", ttl: cfg.TTL, availability: lease.NewAvailability("etcd", cfg.Logger),
+		client:       client,
+		prefix:       cfg.Path + "/",
+		ttl:          cfg.TTL,
+		availability: lease.NewAvailability("etcd", cfg.Logger),
 	}, nil
 }
 

@@ -44,9 +44,8 @@ func NewReader(ctx context.Context, from io.Reader) (*Reader, error) {
 		return nil, err
 	}
 	if r.Format != format {
-		return nil, fmt.Errorf(
-			"%w: the file has format %d, but this release supports only format %d; use the release that wrote it",
-			ErrFormat, r.Format, format)
+		return nil, fmt.Errorf("%w: the file has format %d, but this release supports only format %d; "+
+			"use the release that wrote it", ErrFormat, r.Format, format)
 	}
 	return r, r.next()
 }

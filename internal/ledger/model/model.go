@@ -344,7 +344,8 @@ func (m *Model) recordID(op *store.Op, res store.Result) {
 	o := *op.Options
 	o.ID, o.NewName = store.RequestID{}, strings.Clone(o.NewName)
 	stored := idRecord{
-		op: store.Op{Kind: op.Kind, Member: strings.Clone(op.Member), Value: op.Value, Options: &o}, result: res,
+		op:     store.Op{Kind: op.Kind, Member: strings.Clone(op.Member), Value: op.Value, Options: &o},
+		result: res,
 	}
 	store.SetPayload(&stored.op, strings.Clone(store.Payload(op)))
 	if id.IsUUIDv7 {

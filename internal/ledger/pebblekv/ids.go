@@ -164,7 +164,8 @@ func (s *Storage) MayContainID(uuid string) bool { return s.storedIDs.Load().may
 func (s *Storage) IndexIDs(time int64) error {
 	index := &storedIDIndex{firstWindow: uint64(max(time, 0)) >> windowBits, windows: make(map[uint64]*idWindow)}
 	it, err := s.db.NewIter(&pebble.IterOptions{
-		LowerBound: windowStart(index.firstWindow), UpperBound: []byte{kv.PrefixUUID + 1},
+		LowerBound: windowStart(index.firstWindow),
+		UpperBound: []byte{kv.PrefixUUID + 1},
 	})
 	if err != nil {
 		return err
@@ -185,7 +186,9 @@ func (s *Storage) IndexIDs(time int64) error {
 func (s *Storage) updateStoredIDs(update func(*storedIDIndex)) {
 	old := s.storedIDs.Load()
 	index := &storedIDIndex{
-		firstWindow: old.firstWindow, windows: make(map[uint64]*idWindow, len(old.windows)), bytes: old.bytes,
+		firstWindow: old.firstWindow,
+		windows:     make(map[uint64]*idWindow, len(old.windows)),
+		bytes:       old.bytes,
 	}
 	for n, window := range old.windows {
 		clone := *window

@@ -519,8 +519,8 @@ func (c *converter) streamIdentity(m *metric, h header) identity {
 	if !m.isDelta && h.start != 0 && !m.polled {
 		resource = m.resource.processIdentity
 	}
-	c.identity = append(append(c.identity[:0], resource...), m.identity...).attributes(c.attributes).
-		number(uint64(h.start))
+	prefix := append(append(c.identity[:0], resource...), m.identity...)
+	c.identity = prefix.attributes(c.attributes).number(uint64(h.start))
 	return c.identity
 }
 

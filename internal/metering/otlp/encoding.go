@@ -39,10 +39,9 @@ const bucketBytes = 2 << 10
 // reserveBuckets reserves the memory for a batch in which n buckets are filled in.
 func (r *Request) reserveBuckets(n int) (err error) {
 	if r.filledBuckets += n; r.filledBuckets > limit.OTLPFilledBuckets {
-		return &quipu.Error{Code: quipu.CodeTooLarge, Field: "body", Message: fmt.Sprintf(
-			"histograms with differing bounds need more than %d buckets, so the rest was not counted; "+
-				"send fewer points at a time",
-			limit.OTLPFilledBuckets)}
+		text := fmt.Sprintf("histograms with differing bounds need more than %d buckets, so the rest was not counted; "+
+			"send fewer points at a time", limit.OTLPFilledBuckets)
+		return &quipu.Error{Code: quipu.CodeTooLarge, Field: "body", Message: text}
 	}
 	if r.Reserve != nil && n > r.reservedBuckets {
 		err = r.Reserve((n - r.reservedBuckets) * bucketBytes)

@@ -48,7 +48,10 @@ func unchanged(read *store.Result) store.Precondition {
 // setIfUnchanged returns an operation that sets a name, if it is still as a read found it.
 func (b *batch) setIfUnchanged(name string, read *store.Result, value int64) store.Op {
 	return store.Op{
-		Kind: store.OpSet, Tenant: b.tenant, Name: name, Value: quipu.Int(value),
+		Kind:    store.OpSet,
+		Tenant:  b.tenant,
+		Name:    name,
+		Value:   quipu.Int(value),
 		Options: &store.Options{If: unchanged(read)},
 	}
 }
@@ -188,7 +191,6 @@ func (b *batch) sweepStreams(ctx context.Context) ([]store.Op, error) {
 		}
 		position.Kind, position.Value = store.OpSet, quipu.Int(after)
 	}
-	return append(ops, position, store.Op{
-		Kind: store.OpAdd, Tenant: b.tenant, Name: streamsName, Value: quipu.Int(-deleted),
-	}), nil
+	subtractDeleted := store.Op{Kind: store.OpAdd, Tenant: b.tenant, Name: streamsName, Value: quipu.Int(-deleted)}
+	return append(ops, position, subtractDeleted), nil
 }

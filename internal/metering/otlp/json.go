@@ -118,8 +118,8 @@ func appendScalar(out []byte, token jsontext.Token, field protoreflect.FieldDesc
 	case kind == protoreflect.BoolKind && (token.Kind() == 't' || token.Kind() == 'f'):
 		out = protowire.AppendVarint(tag(protowire.VarintType), protowire.EncodeBool(token.Bool()))
 	case kind == protoreflect.EnumKind && field.Enum().Values().ByName(protoreflect.Name(text)) != nil:
-		out = protowire.AppendVarint(tag(protowire.VarintType),
-			uint64(field.Enum().Values().ByName(protoreflect.Name(text)).Number()))
+		enumValue := field.Enum().Values().ByName(protoreflect.Name(text))
+		out = protowire.AppendVarint(tag(protowire.VarintType), uint64(enumValue.Number()))
 	case kind == protoreflect.DoubleKind:
 		var value float64
 		value, err = strconv.ParseFloat(text, 64)

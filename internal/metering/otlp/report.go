@@ -31,24 +31,48 @@ type reason struct{ name, explanation, remedy string }
 var outcomes = [outcomeCount]reason{
 	Accepted: {name: "accepted"},
 	Baseline: {
-		"baseline", "the first point of a series added nothing, because it may have been counted before",
+		"baseline",
+		"the first point of a series added nothing, because it may have been counted before",
 		"if this recurs, make the sender report the start time of each series, and set service.instance.id",
 	},
 	Duplicate: {name: "duplicate"},
 	NoValue:   {name: "no_value"},
 	Ignored:   {name: "ignored"},
 	Unsupported: {
-		"unsupported", "the delta sum is not monotonic",
+		"unsupported",
+		"the delta sum is not monotonic",
 		"for StatsD counters, set is_monotonic_counter; otherwise drop the metric",
 	},
-	Invalid:     {"invalid", "the point is invalid", "correct the sender's instrumentation"},
-	TooOld:      {"too_old", "the point is older than the horizon", "check the sender's clock and --otlp-retention"},
-	TooNew:      {"too_new", "the point's time is too far in the future", "check the sender's clock"},
-	StreamLimit: {"stream_limit", "the tenant has too many streams", "send fewer attributes, or raise --otlp-max-streams"},
-	SeriesLimit: {
-		"series_limit", "the tenant has no capacity for an overflow series", "raise --otlp-max-series or --tenant-max-names",
+	Invalid: {
+		"invalid",
+		"the point is invalid",
+		"correct the sender's instrumentation",
 	},
-	Conflict: {"conflict", "the name of the series is not a counter, or its value would overflow", "rename the metric"},
+	TooOld: {
+		"too_old",
+		"the point is older than the horizon",
+		"check the sender's clock and --otlp-retention",
+	},
+	TooNew: {
+		"too_new",
+		"the point's time is too far in the future",
+		"check the sender's clock",
+	},
+	StreamLimit: {
+		"stream_limit",
+		"the tenant has too many streams",
+		"send fewer attributes, or raise --otlp-max-streams",
+	},
+	SeriesLimit: {
+		"series_limit",
+		"the tenant has no capacity for an overflow series",
+		"raise --otlp-max-series or --tenant-max-names",
+	},
+	Conflict: {
+		"conflict",
+		"the name of the series is not a counter, or its value would overflow",
+		"rename the metric",
+	},
 }
 
 // String returns a short name, such as "too_old".
@@ -79,16 +103,19 @@ const (
 
 var warnings = [warningCount]reason{
 	Falling: {
-		"falling", "a cumulative value fell without proving a restart, or has two values for one time",
+		"falling",
+		"a cumulative value fell without proving a restart, or has two values for one time",
 		"report start times and instance IDs, create the SDK after forking, keep attributes that distinguish points, " +
 			"and do not reset observable counters",
 	},
 	AnonymousDuplicate: {
-		"anonymous_duplicate", "the point was taken for a retry, but may be from another sender with the same resource",
+		"anonymous_duplicate",
+		"the point was taken for a retry, but may be from another sender with the same resource",
 		"start each sender with its own service.instance.id; for StatsD, set ignore_host",
 	},
 	MissingBaseline: {
-		"missing_baseline", "the point that marks an unknown start was late or lost, so a later point counted in full",
+		"missing_baseline",
+		"the point that marks an unknown start was late or lost, so a later point counted in full",
 		"do not let the Collector set start times; remove its processor metricstarttime",
 	},
 	UnverifiedStart: {
@@ -97,7 +124,8 @@ var warnings = [warningCount]reason{
 		"none if the start times are creation times; if the Collector sets them, remove its processor metricstarttime",
 	},
 	SharedStart: {
-		"shared_start", "another sender has reported the same series and start time, so its value may have counted twice",
+		"shared_start",
+		"another sender has reported the same series and start time, so its value may have counted twice",
 		"keep the job and the instance label of a running target, and create the SDK after forking",
 	},
 	MergedWithoutStart: {
@@ -106,28 +134,34 @@ var warnings = [warningCount]reason{
 		"keep the attributes that distinguish the series, and sum them in the query",
 	},
 	InvalidSum: {
-		"invalid_sum", "the sum is NaN or out of range, so only the counts were added", "record only finite values",
+		"invalid_sum",
+		"the sum is NaN or out of range, so only the counts were added",
+		"record only finite values",
 	},
 	InvalidBuckets: {
-		"invalid_buckets", "the buckets are far from adding up to the count", "correct the sender's instrumentation",
+		"invalid_buckets",
+		"the buckets are far from adding up to the count",
+		"correct the sender's instrumentation",
 	},
 	BoundLimit: {
-		"bound_limit", "the metric has had too many bounds, so new buckets were omitted",
+		"bound_limit",
+		"the metric has had too many bounds, so new buckets were omitted",
 		"use fixed bounds, under a new name",
 	},
 	Overflow: {
-		"overflow", "the point lost labels to a limit on series, in Quipu or in the SDK",
+		"overflow",
+		"the point lost labels to a limit on series, in Quipu or in the SDK",
 		"send fewer and shorter attribute values; if the tenant is at --otlp-max-series, " +
 			"delete the series at fault or raise that limit",
 	},
 	SeveralScopes: {
-		"several_scopes", "two instrumentations of one process record this metric, " +
-			"so its requests may have counted twice",
+		"several_scopes",
+		"two instrumentations of one process record this metric, so its requests may have counted twice",
 		"if both see the same requests, disable one of them",
 	},
 	ClockSkew: {
-		"clock_skew", "the point's time is minutes from the present, " +
-			"so the totals include its requests, but the current rates miss them",
+		"clock_skew",
+		"the point's time is minutes from the present, so the totals include its requests, but the current rates miss them",
 		"check the sender's clock, and the queue of any Collector",
 	},
 }

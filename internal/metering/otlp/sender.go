@@ -66,7 +66,8 @@ const senderIDLength = 16
 
 func (c *converter) resource(data pmetric.ResourceMetrics, sorted []attribute) *resource {
 	r := &resource{
-		data: data, labels: c.resourceLabels(sorted),
+		data:     data,
+		labels:   c.resourceLabels(sorted),
 		identity: c.identity[:0].text(data.SchemaUrl()).attributes(sorted).digest(),
 	}
 	process := c.identity[:0].text("process")
@@ -228,10 +229,13 @@ func (b *batch) warnOfSharedStarts(ctx context.Context) error {
 	}
 	ops := make([]store.Op, len(b.firstPoints))
 	for i, p := range b.firstPoints {
-		series := slices.Clone(p.metric.identity).attributes(sortAttributes(nil, p.attributes)).number(uint64(p.start)).
-			digest()
+		key := slices.Clone(p.metric.identity).attributes(sortAttributes(nil, p.attributes))
+		series := key.number(uint64(p.start)).digest()
 		ops[i] = store.Op{
-			Kind: store.OpAddItem, Tenant: b.tenant, Name: b.sliceOf(p.start), Member: hex.EncodeToString(series[:hashBytes]),
+			Kind:   store.OpAddItem,
+			Tenant: b.tenant,
+			Name:   b.sliceOf(p.start),
+			Member: hex.EncodeToString(series[:hashBytes]),
 		}
 	}
 	results, err := metering.Commit(ctx, b.cfg.Backend, ops)

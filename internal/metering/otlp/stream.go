@@ -125,7 +125,9 @@ type comparison struct {
 // compare relates p to the stream, and sets the warnings of p. countsInFull applies to an unknown stream.
 func (s *stream) compare(p *point, countsInFull bool) comparison {
 	c := comparison{
-		later: !s.known || p.activeTime() > s.time, baseline: !s.known && !countsInFull, shared: len(p.samples),
+		later:    !s.known || p.activeTime() > s.time,
+		baseline: !s.known && !countsInFull,
+		shared:   len(p.samples),
 	}
 	if s.known && p.bounds != s.layout.bounds {
 		c.shared = min(c.shared, firstBucketSample)

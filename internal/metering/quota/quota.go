@@ -92,9 +92,9 @@ func (d *Denial) Error() string { return d.Unwrap().Error() }
 func (d *Denial) Unwrap() error {
 	s := &d.Status
 	if d.Amount.Cmp(s.Limit) > 0 {
-		return &quipu.Error{Code: quipu.CodeQuotaExceeded, Field: "amount", Message: fmt.Sprintf(
-			"amount %v is above the limit of %v %s of the quota %q, so waiting cannot help",
-			d.Amount, s.Limit, perStep(s.Step), s.Name)}
+		message := fmt.Sprintf("amount %v is above the limit of %v %s of the quota %q, so waiting cannot help",
+			d.Amount, s.Limit, perStep(s.Step), s.Name)
+		return &quipu.Error{Code: quipu.CodeQuotaExceeded, Field: "amount", Message: message}
 	}
 	message := fmt.Sprintf("quota %q exceeded: %v requested, but %v of %v %s remaining",
 		s.Name, d.Amount, s.Remaining, s.Limit, perStep(s.Step))

@@ -36,8 +36,11 @@ func (r *Reporter) names(
 ) (names []Name, next string, err error) {
 	const rollupsPerRead = 32
 	req := store.ListRequest{
-		Target: store.ListHiddenNames, Tenant: r.Tenant, Prefix: metering.RollupPrefix + prefix,
-		After: after, Limit: rollupsPerRead,
+		Target: store.ListHiddenNames,
+		Tenant: r.Tenant,
+		Prefix: metering.RollupPrefix + prefix,
+		After:  after,
+		Limit:  rollupsPerRead,
 	}
 	for {
 		page, err := r.Reader.List(ctx, req)

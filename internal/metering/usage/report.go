@@ -292,8 +292,12 @@ func (b *builder) startPeriod(ctx context.Context, period row) error {
 // endPage makes the row of the current period with the given labels the first of the next page.
 func (b *builder) endPage(labels string) error {
 	next := cursor{
-		From: b.from.UTC(), To: b.to.UTC(), Start: b.period.start.UTC(), Subject: b.period.subject,
-		Labels: labels, Query: b.query.hash,
+		From:    b.from.UTC(),
+		To:      b.to.UTC(),
+		Start:   b.period.start.UTC(),
+		Subject: b.period.subject,
+		Labels:  labels,
+		Query:   b.query.hash,
 	}
 	b.next = next.String()
 	return errEndOfPage

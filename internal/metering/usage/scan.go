@@ -135,7 +135,8 @@ func (it *rollupIterator) load(ctx context.Context) (bool, error) {
 		rollup, ok := metering.ParseRollup(e.Name)
 		if !ok || e.Type != rollup.Kind {
 			return false, &quipu.Error{
-				Code: quipu.CodeWrongKind, Message: fmt.Sprintf("the hidden name %q is not a valid rollup", e.Name),
+				Code:    quipu.CodeWrongKind,
+				Message: fmt.Sprintf("the hidden name %q is not a valid rollup", e.Name),
 			}
 		}
 		it.current = storedRollup{rollup, e.Name, e.Value}

@@ -25,8 +25,8 @@ func (m mismatchError) Error() string        { return string(m) }
 func (m mismatchError) Is(target error) bool { return target == ErrMismatch }
 
 const (
-	errNotQuipu = mismatchError(
-		"remote address does not speak the Quipu peer protocol: check that it is a peer address")
+	errNotQuipu = mismatchError("remote address does not speak the Quipu peer protocol: " +
+		"check that it is a peer address")
 	errOtherProtocol = mismatchError("remote address uses TLS, but not " + protocolName +
 		": check that it is the peer address of a compatible release")
 	errSecret = mismatchError("peer secret mismatch: all nodes need the same secret")

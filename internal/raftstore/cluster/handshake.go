@@ -128,9 +128,8 @@ func (hs *Handshake) Validate(data []byte) (from uint64, err error) {
 		return 0, fmt.Errorf("%s: member %d (node %q) no longer belongs to the cluster", reason, h.ID, h.Name)
 	}
 	if version := ref.Ledger.Version(); h.Version < version {
-		return 0, fmt.Errorf(
-			"%s: the cluster uses ledger version %d, but node %q supports at most %d; upgrade it to a newer release",
-			rejectOldVersion, version, h.Name, h.Version)
+		return 0, fmt.Errorf("%s: the cluster uses ledger version %d, but node %q supports at most %d; "+
+			"upgrade it to a newer release", rejectOldVersion, version, h.Name, h.Version)
 	}
 	ledgerAddr := ""
 	localApplied, _ := ref.Ledger.Applied() // read first, so that the members are at least as recent
@@ -142,9 +141,8 @@ func (hs *Handshake) Validate(data []byte) (from uint64, err error) {
 		case m.Name != h.Name:
 			return 0, fmt.Errorf("%s: member %d is node %q, not %q", rejectWrongName, h.ID, m.Name, h.Name)
 		case !knowsLatest && h.ConfirmedAt < m.IncarnationIndex:
-			return 0, fmt.Errorf(
-				"%s: the data directory of node %q predates the node's last start; it is a copy or was rolled back",
-				rejectStaleDataDir, h.Name)
+			return 0, fmt.Errorf("%s: the data directory of node %q predates the node's last start; "+
+				"it is a copy or was rolled back", rejectStaleDataDir, h.Name)
 		case !knowsLatest && h.ConfirmedAt <= localApplied:
 			return 0, fmt.Errorf("%s: nodes %q and %q have committed different entries at index %d",
 				rejectOtherHistory, h.Name, hs.Config.NodeName, h.ConfirmedAt)

@@ -232,8 +232,8 @@ func (j *joiner) attempt(ctx context.Context) (replica.Identity, error) {
 			j.logStatus("waiting to join", addr,
 				fmt.Sprintf("this address does not belong to cluster %s; %s", j.cluster, lostDataRemedy))
 		case r.Cluster == datadir.ID{} && approvals[r.Name] != "": // an outdated DNS record may hide a member
-			j.logStatus("two join addresses lead to one node",
-				addr, fmt.Sprintf("%s also leads to node %q", approvals[r.Name], r.Name))
+			detail := fmt.Sprintf("%s also leads to node %q", approvals[r.Name], r.Name)
+			j.logStatus("two join addresses lead to one node", addr, detail)
 		case r.Cluster == datadir.ID{}:
 			// Among several bootstrap nodes, the lowest name wins.
 			if !r.Bootstrap || j.cfg.NodeName < r.Name {

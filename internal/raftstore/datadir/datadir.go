@@ -358,8 +358,12 @@ func (d *Dir) Discard() error {
 
 func resetMembership(n *Node) {
 	*n = Node{
-		Name: n.Name, Peers: n.Peers, JoinKey: NewID(), Restoring: n.Restoring,
-		RepairCluster: n.RepairCluster, RepairedAt: n.RepairedAt,
+		Name:          n.Name,
+		Peers:         n.Peers,
+		JoinKey:       NewID(),
+		Restoring:     n.Restoring,
+		RepairCluster: n.RepairCluster,
+		RepairedAt:    n.RepairedAt,
 	}
 }
 

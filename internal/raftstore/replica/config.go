@@ -185,9 +185,8 @@ func (c *Config) ApplyDefaults() error {
 		c.Background = background.Goroutines()
 	}
 	if c.RequestIDRetention != 0 && c.RequestIDRetention < time.Second || c.MaxClockSkew < 0 {
-		errs = append(errs,
-			fmt.Errorf("request ID retention (%v) must be at least 1s, and max clock skew (%v) must not be negative",
-				c.RequestIDRetention, c.MaxClockSkew))
+		errs = append(errs, fmt.Errorf("request ID retention (%v) must be at least 1s, "+
+			"and max clock skew (%v) must not be negative", c.RequestIDRetention, c.MaxClockSkew))
 	}
 	if c.Now == nil {
 		c.Now = time.Now

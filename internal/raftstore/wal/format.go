@@ -82,9 +82,13 @@ func decodeHeader(block []byte, number uint64) (header, error) {
 			"use the version that wrote it, or restore a backup into an empty directory", v, formatVersion)
 	}
 	h := header{
-		number: le.Uint64(block[16:]), state: getState(block[24:]), firstIndex: le.Uint64(block[48:]),
-		prevTerm: le.Uint64(block[56:]), prevNumber: le.Uint64(block[64:]),
-		prevEnd: int64(le.Uint64(block[72:])), size: int64(le.Uint64(block[80:])),
+		number:     le.Uint64(block[16:]),
+		state:      getState(block[24:]),
+		firstIndex: le.Uint64(block[48:]),
+		prevTerm:   le.Uint64(block[56:]),
+		prevNumber: le.Uint64(block[64:]),
+		prevEnd:    int64(le.Uint64(block[72:])),
+		size:       int64(le.Uint64(block[80:])),
 	}
 	if h.number != number {
 		return header{}, errNoHeader // stale header in a recycled file

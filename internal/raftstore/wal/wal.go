@@ -515,7 +515,10 @@ func (l *Log) Entries(lo, hi, maxBytes uint64) ([]Entry, error) {
 	for i, loc := range locations {
 		at := loc.off - start
 		e := Entry{
-			Term: loc.term, Index: lo + uint64(i), Type: loc.kind, Data: data[at : at+int64(loc.bytes) : at+int64(loc.bytes)],
+			Term:  loc.term,
+			Index: lo + uint64(i),
+			Type:  loc.kind,
+			Data:  data[at : at+int64(loc.bytes) : at+int64(loc.bytes)],
 		}
 		if entrySum(e.Data) != loc.sum {
 			return nil, &CorruptionError{

@@ -159,7 +159,10 @@ func (c Config) createTable(ctx context.Context) error {
 
 func (t *Table) createRows(ctx context.Context, requested, proposed table.Layout) error {
 	stored := storedLayout{
-		SchemaVersion: schemaVersion, ClusterID: proposed.ClusterID, Shards: proposed.Shards, Location: t.cfg.location(),
+		SchemaVersion: schemaVersion,
+		ClusterID:     proposed.ClusterID,
+		Shards:        proposed.Shards,
+		Location:      t.cfg.location(),
 	}
 	hasLayout := columnFilter(headFamily, layoutColumn)
 	if _, err := t.mutateIf(ctx, layoutRow, hasLayout, nil, stored.mutation()); err != nil {
@@ -233,9 +236,9 @@ func (c Config) explain(err error) error {
 }
 
 func (c Config) routingRemedy() string {
-	return fmt.Sprintf(
-		"route all nodes to one cluster: gcloud bigtable app-profiles update %s --project=%s --instance=%s "+
-			"--route-to=CLUSTER --transactional-writes", cmp.Or(c.AppProfile, "default"), c.Project, c.Instance)
+	return fmt.Sprintf("route all nodes to one cluster: "+
+		"gcloud bigtable app-profiles update %s --project=%s --instance=%s --route-to=CLUSTER --transactional-writes",
+		cmp.Or(c.AppProfile, "default"), c.Project, c.Instance)
 }
 
 // Check returns the problems of the table and the app profile. It changes no data. An error means that cfg
@@ -290,7 +293,8 @@ func (c Config) checkRouting(ctx context.Context) error {
 		}
 	case !routing.AllowTransactionalWrites:
 		return table.Finding{
-			Problem: "app profile " + name + " does not allow single-row transactions", Remedy: c.routingRemedy(),
+			Problem: "app profile " + name + " does not allow single-row transactions",
+			Remedy:  c.routingRemedy(),
 		}
 	}
 	return nil

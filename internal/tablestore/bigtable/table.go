@@ -293,14 +293,14 @@ func (t *Table) PutHeartbeat(ctx context.Context, h table.Heartbeat) error {
 
 // ReadHeartbeats implements table.Heartbeats.
 func (t *Table) ReadHeartbeats(ctx context.Context) (all []table.Heartbeat, err error) {
-	err = t.read(ctx, bt.PrefixRange(heartbeatPrefix), bt.FamilyFilter(heartbeatFamily),
-		table.MaxHeartbeats, func(row bt.Row) {
-			cell := row[heartbeatFamily][0]
-			node, process, _ := strings.Cut(cell.Row[len(heartbeatPrefix):], "\x00")
-			all = append(all, table.Heartbeat{
-				Node: node, Process: process, Value: cell.Value, Timestamp: int64(cell.Timestamp) / 1000,
-			})
+	rows := bt.PrefixRange(heartbeatPrefix)
+	err = t.read(ctx, rows, bt.FamilyFilter(heartbeatFamily), table.MaxHeartbeats, func(row bt.Row) {
+		cell := row[heartbeatFamily][0]
+		node, process, _ := strings.Cut(cell.Row[len(heartbeatPrefix):], "\x00")
+		all = append(all, table.Heartbeat{
+			Node: node, Process: process, Value: cell.Value, Timestamp: int64(cell.Timestamp) / 1000,
 		})
+	})
 	return all, err
 }
 

@@ -98,9 +98,8 @@ type keyspace struct {
 func (t *Table) readKeyspace(ctx context.Context) (keyspace, error) {
 	ks := keyspace{replicas: make(map[string]int)}
 	var options map[string]string
-	err := t.session.Query("SELECT replication, durable_writes FROM system_schema.keyspaces WHERE keyspace_name = ?",
-		t.cfg.Keyspace).
-		ScanContext(ctx, &options, &ks.durableWrites)
+	const statement = "SELECT replication, durable_writes FROM system_schema.keyspaces WHERE keyspace_name = ?"
+	err := t.session.Query(statement, t.cfg.Keyspace).ScanContext(ctx, &options, &ks.durableWrites)
 	if errors.Is(err, gocql.ErrNotFound) {
 		return ks, t.errUninitialized()
 	}
@@ -132,8 +131,8 @@ func (t *Table) countServers(ctx context.Context) (map[string]int, error) {
 	counts := make(map[string]int)
 	var coordinator string // both queries must go to one server, because its peers exclude itself
 	for _, from := range []string{"system.local", "system.peers"} {
-		iter := t.session.Query("SELECT tokens, data_center FROM " + from).Consistency(gocql.One).SetHostID(coordinator).
-			IterContext(ctx)
+		query := t.session.Query("SELECT tokens, data_center FROM " + from)
+		iter := query.Consistency(gocql.One).SetHostID(coordinator).IterContext(ctx)
 		var tokens []string
 		var datacenter string
 		for iter.Scan(&tokens, &datacenter) {
@@ -219,8 +218,8 @@ func (t *Table) probeServer(ctx context.Context, host *gocql.HostInfo) server {
 	}
 	s.responded, s.clockOffset = true, now.Sub(start.Add(time.Since(start)/2))
 
-	iter := query("SELECT name, value FROM system_views.settings WHERE name IN ('commitlog_sync', 'paxos_variant')").
-		IterContext(ctx)
+	const statement = "SELECT name, value FROM system_views.settings WHERE name IN ('commitlog_sync', 'paxos_variant')"
+	iter := query(statement).IterContext(ctx)
 	settings := make(map[string]string)
 	for name, value := "", ""; iter.Scan(&name, &value); {
 		settings[name] = value

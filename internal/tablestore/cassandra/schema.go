@@ -132,8 +132,8 @@ func (t *Table) checkExisting(ctx context.Context, requested, stored table.Layou
 	if err != nil {
 		return err
 	}
-	return wrap("store the layout",
-		t.execIdempotent(ctx, "UPDATE $ks.quipu_layout SET location = ? WHERE id = 0 IF EXISTS", location))
+	const statement = "UPDATE $ks.quipu_layout SET location = ? WHERE id = 0 IF EXISTS"
+	return wrap("store the layout", t.execIdempotent(ctx, statement, location))
 }
 
 // location identifies the keyspace among the copies of its data. It is stored in the layout.
@@ -169,8 +169,9 @@ func (t *Table) execIdempotent(ctx context.Context, statement string, args ...an
 func retry(ctx context.Context, request func() error) error {
 	_, err := backoff.Retry(ctx, func() (none struct{}, err error) {
 		err = request()
-		if !hasCode(err, gocql.ErrCodeWriteTimeout, gocql.ErrCodeReadTimeout,
-			gocql.ErrCodeCASWriteUnknown, gocql.ErrCodeInvalid) {
+		retryable := hasCode(err,
+			gocql.ErrCodeWriteTimeout, gocql.ErrCodeReadTimeout, gocql.ErrCodeCASWriteUnknown, gocql.ErrCodeInvalid)
+		if !retryable {
 			err = backoff.Permanent(err)
 		}
 		return none, err
@@ -218,8 +219,8 @@ func (t *Table) createKeyspace(ctx context.Context) error {
 	for _, datacenter := range slices.Sorted(maps.Keys(requested)) {
 		options += fmt.Sprintf(", '%s': %d", datacenter, requested[datacenter])
 	}
-	return wrap("create the keyspace",
-		t.execIdempotent(ctx, "CREATE KEYSPACE IF NOT EXISTS $ks WITH replication = {"+options+"}"))
+	statement := "CREATE KEYSPACE IF NOT EXISTS $ks WITH replication = {" + options + "}"
+	return wrap("create the keyspace", t.execIdempotent(ctx, statement))
 }
 
 // createTables creates the missing tables. Their IDs are derived from their names, because concurrent
@@ -249,10 +250,9 @@ func (t *Table) proposeLayout(ctx context.Context, layout table.Layout) (stored 
 	if err != nil {
 		return stored, err
 	}
-	err = t.execIdempotent(ctx,
-		"INSERT INTO $ks.quipu_layout (id, schema_version, cluster_id, shards, consistency, location, ready) "+
-			"VALUES (0, ?, ?, ?, ?, ?, false) IF NOT EXISTS",
-		schemaVersion, layout.ClusterID[:], layout.Shards, t.cfg.quorumName(), location)
+	const insert = "INSERT INTO $ks.quipu_layout (id, schema_version, cluster_id, shards, consistency, location, ready) " +
+		"VALUES (0, ?, ?, ?, ?, ?, false) IF NOT EXISTS"
+	err = t.execIdempotent(ctx, insert, schemaVersion, layout.ClusterID[:], layout.Shards, t.cfg.quorumName(), location)
 	if err != nil {
 		return stored, wrap("store the layout", err)
 	}
@@ -274,9 +274,8 @@ type tableOptions struct {
 }
 
 func (t *Table) listTables(ctx context.Context) (map[string]tableOptions, error) {
-	iter := t.session.Query(
-		"SELECT table_name, read_repair, default_time_to_live FROM system_schema.tables WHERE keyspace_name = ?",
-		t.cfg.Keyspace).IterContext(ctx)
+	const query = "SELECT table_name, read_repair, default_time_to_live FROM system_schema.tables WHERE keyspace_name = ?"
+	iter := t.session.Query(query, t.cfg.Keyspace).IterContext(ctx)
 	tables := make(map[string]tableOptions)
 	var name string
 	var options tableOptions
@@ -326,8 +325,8 @@ func (t *Table) scanLayout(ctx context.Context, query *gocql.Query) (layout tabl
 		err = table.Finding{
 			Problem: fmt.Sprintf("keyspace %s uses consistency %s, but this node is configured for %s",
 				t.cfg.Keyspace, quorum, t.cfg.quorumName()),
-			Remedy: t.cql("use the keyspace's consistency, or stop all nodes, run a full repair, "+
-				"and execute UPDATE $ks.quipu_layout ") +
+			Remedy: "use the keyspace's consistency, or stop all nodes, run a full repair, and execute " +
+				t.cql("UPDATE $ks.quipu_layout ") +
 				"SET consistency = '" + strings.ReplaceAll(t.cfg.quorumName(), "'", "''") + "' WHERE id = 0 IF EXISTS",
 		}
 	}

@@ -113,9 +113,8 @@ func notNull(b []byte) []byte {
 
 // headQuery also selects slot, because Cassandra rejects the restriction if only static columns are selected.
 func (t *Table) headQuery(shard int) *gocql.Query {
-	return t.session.Query(
-		t.cql("SELECT epoch, owner_token, version, owner, state, slot FROM $ks.heads WHERE shard = ? AND slot = ?"),
-		shard, headSlot)
+	const statement = "SELECT epoch, owner_token, version, owner, state, slot FROM $ks.heads WHERE shard = ? AND slot = ?"
+	return t.session.Query(t.cql(statement), shard, headSlot)
 }
 
 // ReadHead implements table.Heads.
@@ -145,9 +144,8 @@ func scanHead(ctx context.Context, query *gocql.Query) (table.Head, error) {
 // ReadSlots implements table.Heads.
 func (t *Table) ReadSlots(ctx context.Context, shard, from, to int) ([][]byte, error) {
 	slots := make([][]byte, to-from)
-	iter := t.session.Query(t.cql("SELECT slot, data FROM $ks.heads WHERE shard = ? AND slot >= ? AND slot < ?"),
-		shard, from, to).
-		PageSize(maxPageBytes / table.SlotBytes).IterContext(ctx)
+	statement := t.cql("SELECT slot, data FROM $ks.heads WHERE shard = ? AND slot >= ? AND slot < ?")
+	iter := t.session.Query(statement, shard, from, to).PageSize(maxPageBytes / table.SlotBytes).IterContext(ctx)
 	var index int
 	for data := []byte(nil); iter.Scan(&index, &data); data = nil {
 		slots[index-from] = data
@@ -161,9 +159,9 @@ func (t *Table) ReadSlots(ctx context.Context, shard, from, to int) ([][]byte, e
 // Acquire implements table.Heads.
 func (t *Table) Acquire(ctx context.Context, shard int, epoch uint64, token table.Token, owner []byte) (bool, error) {
 	batch := t.session.Batch(gocql.UnloggedBatch)
-	batch.Query(
-		t.cql("UPDATE $ks.heads SET epoch = ?, owner_token = ?, version = 0, owner = ? WHERE shard = ? IF epoch = ?"),
-		int64(epoch+1), token[:], notNull(owner), shard, int64(epoch))
+	const statement = "UPDATE $ks.heads SET epoch = ?, owner_token = ?, version = 0, owner = ? WHERE shard = ? " +
+		"IF epoch = ?"
+	batch.Query(t.cql(statement), int64(epoch+1), token[:], notNull(owner), shard, int64(epoch))
 	applied, err := compareAndSwap(ctx, batch)
 	return applied, wrap("acquire a head", err)
 }
@@ -173,9 +171,9 @@ func (t *Table) Update(ctx context.Context, shard int, fence table.Fence, u tabl
 	// The whole fence is written, so that a read that merges replicas cannot combine parts of two fences.
 	epoch, token, version := int64(fence.Epoch), fence.Token[:], int64(fence.Version)
 	batch := t.session.Batch(gocql.UnloggedBatch)
-	batch.Query(t.cql("UPDATE $ks.heads SET epoch = ?, owner_token = ?, version = ?, state = ? WHERE shard = ? "+
-		"IF epoch = ? AND owner_token = ? AND version = ?"), epoch, token, version+1,
-		notNull(u.State), shard, epoch, token, version)
+	const updateHead = "UPDATE $ks.heads SET epoch = ?, owner_token = ?, version = ?, state = ? WHERE shard = ? " +
+		"IF epoch = ? AND owner_token = ? AND version = ?"
+	batch.Query(t.cql(updateHead), epoch, token, version+1, notNull(u.State), shard, epoch, token, version)
 	if u.Release {
 		batch.Query(t.cql("UPDATE $ks.heads SET owner = 0x WHERE shard = ?"), shard)
 	}
@@ -255,8 +253,8 @@ func (t *Table) DeleteBlob(ctx context.Context, id table.BlobID) error {
 // PutHeartbeat implements table.Heartbeats.
 func (t *Table) PutHeartbeat(ctx context.Context, h table.Heartbeat) error {
 	statement := t.cql("UPDATE $ks.heartbeats USING TIMESTAMP ? SET data = ? WHERE id = 0 AND node = ? AND process = ?")
-	return wrap("write a heartbeat",
-		t.session.Query(statement, h.Timestamp*1000, h.Value, h.Node, h.Process).ExecContext(ctx))
+	query := t.session.Query(statement, h.Timestamp*1000, h.Value, h.Node, h.Process)
+	return wrap("write a heartbeat", query.ExecContext(ctx))
 }
 
 // ReadHeartbeats implements table.Heartbeats.

@@ -355,8 +355,10 @@ func (b *blobStore) stats() Stats {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	stats := Stats{
-		Blobs: int64(len(b.tables)), ObsoleteBlobs: int64(len(b.unused)),
-		BytesRead: b.bytesRead.Load(), BytesWritten: b.bytesWritten.Load(),
+		Blobs:         int64(len(b.tables)),
+		ObsoleteBlobs: int64(len(b.unused)),
+		BytesRead:     b.bytesRead.Load(),
+		BytesWritten:  b.bytesWritten.Load(),
 	}
 	for _, blob := range b.tables {
 		stats.BlobBytes += blob.Size

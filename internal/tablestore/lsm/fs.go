@@ -87,7 +87,10 @@ func (fs *blobFS) Open(path string, opts ...vfs.OpenOption) (vfs.File, error) {
 		return f, err
 	}
 	return &blobReader{
-		File: f, fs: fs, blob: fs.blobs.find(path), sequential: slices.Contains(opts, vfs.SequentialReadsOption),
+		File:       f,
+		fs:         fs,
+		blob:       fs.blobs.find(path),
+		sequential: slices.Contains(opts, vfs.SequentialReadsOption),
 	}, nil
 }
 

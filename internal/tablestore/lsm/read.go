@@ -122,17 +122,17 @@ func (s *Store) Fetch(ctx context.Context, keys [][]byte) (kv.KeyView, error) {
 	slices.SortFunc(missing, func(a, b lookup) int { return bytes.Compare(a.key, b.key) })
 	parts := slices.Collect(slices.Chunk(missing, max(len(missing)/readersPerFetch+1, minKeysPerReader)))
 	filtersFit := pebblekv.FiltersFit(s.resources.filterBytes.Load(), s.resources.blocks.MaxSize())
-	err := s.read(ctx, s.lookups, pebble.IterOptions{UseL6Filters: filtersFit}, len(parts),
-		func(it *pebble.Iterator, part int) {
-			for _, l := range parts[part] {
-				if it.SeekPrefixGE(l.key) { // a key is its own prefix
-					values[l.index] = copyValue(it)
-				}
-				if it.Error() != nil || ctx.Err() != nil {
-					return
-				}
+	options := pebble.IterOptions{UseL6Filters: filtersFit}
+	err := s.read(ctx, s.lookups, options, len(parts), func(it *pebble.Iterator, part int) {
+		for _, l := range parts[part] {
+			if it.SeekPrefixGE(l.key) { // a key is its own prefix
+				values[l.index] = copyValue(it)
 			}
-		})
+			if it.Error() != nil || ctx.Err() != nil {
+				return
+			}
+		}
+	})
 	if err != nil {
 		return nil, err
 	}

@@ -64,9 +64,11 @@ type Resources struct {
 func NewResources(shards int, blockCacheBytes, overlayBytes int64) *Resources {
 	reserved := overlayBytes / 4
 	return &Resources{
-		blocks: pebble.NewCache(blockCacheBytes), readahead: newReadaheadCache(),
-		compactions: semaphore.NewWeighted(compactionsPerNode), overlayReserve: reserved / int64(shards),
-		overlayPool: overlayBytes - reserved,
+		blocks:         pebble.NewCache(blockCacheBytes),
+		readahead:      newReadaheadCache(),
+		compactions:    semaphore.NewWeighted(compactionsPerNode),
+		overlayReserve: reserved / int64(shards),
+		overlayPool:    overlayBytes - reserved,
 	}
 }
 
@@ -253,8 +255,9 @@ type Stats struct {
 // Stats returns the current statistics. It does no I/O.
 func (s *Store) Stats() Stats {
 	stats := s.blobs.stats()
-	stats.FilterBytes, stats.Flushes, stats.Compactions = s.filterBytes.Load(), s.flushes.Load(),
-		s.scheduler.compactions.Load()
+	stats.FilterBytes = s.filterBytes.Load()
+	stats.Flushes = s.flushes.Load()
+	stats.Compactions = s.scheduler.compactions.Load()
 	s.mu.RLock()
 	defer s.mu.RUnlock()
 	stats.OverlayBytes = s.overlayBytes()

@@ -82,8 +82,10 @@ var (
 )
 
 func newCompressor() *zstd.Encoder {
-	e, _ := zstd.NewWriter(nil, zstd.WithEncoderLevel(zstd.SpeedFastest),
-		zstd.WithWindowSize(1<<18), zstd.WithEncoderConcurrency(4),
+	e, _ := zstd.NewWriter(nil,
+		zstd.WithEncoderLevel(zstd.SpeedFastest),
+		zstd.WithWindowSize(1<<18),
+		zstd.WithEncoderConcurrency(4),
 		zstd.WithEncoderCRC(false)) // the record's header has a checksum
 	// The first use creates a channel, which must not belong to a test with virtual time.
 	e.EncodeAll([]byte{0}, nil)

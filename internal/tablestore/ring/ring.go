@@ -76,7 +76,12 @@ func Acquire(ctx context.Context, heads table.Heads, shard int, epoch uint64, ow
 		return nil, err
 	}
 	return &Ring{
-		heads: heads, shard: shard, takeover: head.Fence, fence: head.Fence, state: s, checkpoint: s.checkpoint,
+		heads:      heads,
+		shard:      shard,
+		takeover:   head.Fence,
+		fence:      head.Fence,
+		state:      s,
+		checkpoint: s.checkpoint,
 	}, nil
 }
 
@@ -218,9 +223,9 @@ func (r *Ring) expectFence(ctx context.Context, want table.Fence) error {
 	case head.Fence == r.fence:
 		return errors.New("the database rejected a CAS whose condition holds")
 	}
-	return backoff.Permanent(
-		fmt.Errorf("%w: the head has epoch %d and version %d, after epoch %d and version %d were acknowledged",
-			ErrLostWrites, head.Epoch, head.Version, r.fence.Epoch, r.fence.Version))
+	lost := fmt.Errorf("%w: the head has epoch %d and version %d, after epoch %d and version %d were acknowledged",
+		ErrLostWrites, head.Epoch, head.Version, r.fence.Epoch, r.fence.Version)
+	return backoff.Permanent(lost)
 }
 
 // retry calls attempt until it succeeds, it fails permanently or ctx is done. It returns the last attempt's error,

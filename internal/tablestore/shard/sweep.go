@@ -100,8 +100,8 @@ func (s *sweeper) submit(b *store.Batch) error {
 		}
 		s.sequence = 1
 	}
-	status, err := s.queue.submit(s.ctx,
-		&ledger.Entry{Type: ledger.EntryBatch, Incarnation: s.incarnation, Sequence: s.sequence, Batch: b})
+	entry := &ledger.Entry{Type: ledger.EntryBatch, Incarnation: s.incarnation, Sequence: s.sequence, Batch: b}
+	status, err := s.queue.submit(s.ctx, entry)
 	s.sequence++
 	if status != store.Applied {
 		s.sequence = 0

@@ -134,8 +134,8 @@ func scripts(name string) Case {
 func shrinkingTransactions() (list [][]string) {
 	const transactions, replies = 32, 12
 	for i := range transactions {
-		list = append(list, []string{"multi"},
-			append([]string{"exists"}, slices.Repeat([]string{"k"}, 100+replies*(transactions-i))...))
+		exists := append([]string{"exists"}, slices.Repeat([]string{"k"}, 100+replies*(transactions-i))...)
+		list = append(list, []string{"multi"}, exists)
 		list = append(list, slices.Repeat([][]string{{"eval_ro", "return string.rep('x', 250000)", "0"}}, replies)...)
 		list = append(list, []string{"exec"}, []string{"dbsize"}) // DBSIZE ends the burst
 	}

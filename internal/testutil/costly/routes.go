@@ -63,8 +63,8 @@ func events() []byte {
 // quotas returns the body of a request for the most quotas. Each group has other quotas.
 func quotas(group int) string {
 	return string(list(`{"quotas":[`, "]}", limit.QuotasPerRequest, func(i int) string {
-		return fmt.Sprintf(`{"name":%q,"step":"month","limit":1e15}`,
-			pad("", group*limit.QuotasPerRequest+i, limit.QuotaNameBytes))
+		name := pad("", group*limit.QuotasPerRequest+i, limit.QuotaNameBytes)
+		return fmt.Sprintf(`{"name":%q,"step":"month","limit":1e15}`, name)
 	}))
 }
 
@@ -83,8 +83,8 @@ func exportJSON(attributes string, series int) []byte {
 	head := `{"resourceMetrics":[{"resource":{"attributes":[` + attributes + `]},"scopeMetrics":[{"metrics":[` +
 		`{"name":"exported","sum":{"aggregationTemporality":2,"isMonotonic":true,"dataPoints":[`
 	return list(head, "]}}]}]}]}", series, func(i int) string {
-		const point = `{"attributes":[{"key":"k","value":{"intValue":%d}}],"startTimeUnixNano":%d,` +
-			`"timeUnixNano":%d,"asInt":1}`
+		const point = `{"attributes":[{"key":"k","value":{"intValue":%d}}],` +
+			`"startTimeUnixNano":%d,"timeUnixNano":%d,"asInt":1}`
 		return fmt.Sprintf(point, i, now-1, now)
 	})
 }

@@ -50,7 +50,11 @@ func Start(server string, fault func(statements []string) Fault) (*Proxy, error)
 		return nil, err
 	}
 	p := &Proxy{
-		server: server, listener: listener, fault: fault, conns: make(map[net.Conn]bool), prepared: make(map[string]string),
+		server:   server,
+		listener: listener,
+		fault:    fault,
+		conns:    make(map[net.Conn]bool),
+		prepared: make(map[string]string),
 	}
 	p.wg.Go(p.accept)
 	return p, nil
@@ -107,7 +111,11 @@ func (p *Proxy) accept() {
 			}
 			defer p.untrack(server)
 			c := &conn{
-				proxy: p, client: client, server: server, lost: make(map[uint16]string), preparing: make(map[uint16]string),
+				proxy:     p,
+				client:    client,
+				server:    server,
+				lost:      make(map[uint16]string),
+				preparing: make(map[uint16]string),
 			}
 			p.wg.Go(func() {
 				defer client.Close()
@@ -359,14 +367,14 @@ func startup() message {
 }
 
 func protocolError(m message, text string) message {
-	return newMessage(m.version()|0x80, m.stream(), opError,
-		appendString(binary.BigEndian.AppendUint32(nil, codeProtocol), text))
+	body := appendString(binary.BigEndian.AppendUint32(nil, codeProtocol), text)
+	return newMessage(m.version()|0x80, m.stream(), opError, body)
 }
 
 // rejectVersion returns the response of a server that is older than the client.
 func rejectVersion(m message) message {
-	return protocolError(m,
-		fmt.Sprintf("Invalid or unsupported protocol version (%d); supported versions are (3/v3, 4/v4)", m.version()))
+	text := fmt.Sprintf("Invalid or unsupported protocol version (%d); supported versions are (3/v3, 4/v4)", m.version())
+	return protocolError(m, text)
 }
 
 func writeTimeout(stream uint16, writeType string) message {

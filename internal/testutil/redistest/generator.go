@@ -154,8 +154,8 @@ func (g *commandGenerator) next() []string {
 	case 16:
 		return concat([]string{"EXPIREAT", anyKey(), unixTime()}, optional(expireCondition)...)
 	case 17:
-		return concat([]string{"PEXPIREAT", anyKey(), unixTimeMs()},
-			upTo(func() string { return pick("NX", "XX", "GT", "LT", "bad") }, 2)...)
+		condition := func() string { return pick("NX", "XX", "GT", "LT", "bad") }
+		return concat([]string{"PEXPIREAT", anyKey(), unixTimeMs()}, upTo(condition, 2)...)
 	case 18:
 		return []string{pick("EXPIRETIME", "PEXPIRETIME"), anyKey()}
 	case 19:
@@ -210,8 +210,8 @@ func (g *commandGenerator) next() []string {
 		return withSomeOptions([]string{"SSCAN", anyKey(), "0"}, "COUNT", fmt.Sprint(1+rng.IntN(5)),
 			"MATCH", pick("*", "a*", "[0-9]"))
 	case 44:
-		return concat([]string{"SET", pick("b", "c", "d"), value()},
-			upTo(func() string { return pick("NX", "XX", "GET", "KEEPTTL") }, 3)...)
+		option := func() string { return pick("NX", "XX", "GET", "KEEPTTL") }
+		return concat([]string{"SET", pick("b", "c", "d"), value()}, upTo(option, 3)...)
 	default:
 		return []string{pick("SETEX", "PSETEX"), counter(), pick("0", "-1", "x", "9223372036854775807"), value()}
 	}

@@ -18,8 +18,10 @@ import (
 func (s *Sim) exerciseCalls(client int, next func()) {
 	const requests = 2
 	add := store.Op{
-		Kind: store.OpAdd, Tenant: quipu.DefaultTenant, Name: fmt.Sprint("called-", int(s.now/time.Second)),
-		Value: quipu.Int(1),
+		Kind:   store.OpAdd,
+		Tenant: quipu.DefaultTenant,
+		Name:   fmt.Sprint("called-", int(s.now/time.Second)),
+		Value:  quipu.Int(1),
 	}
 	pending := requests
 	for range requests {

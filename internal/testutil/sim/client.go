@@ -169,9 +169,8 @@ func (s *Sim) randomOp(client int, next func()) {
 	switch n := s.rng.IntN(25); {
 	case n >= 20:
 		op.Name, op.Value, op.Member = fmt.Sprint("h-", round), quipu.Int(0), fmt.Sprint("f", s.rng.IntN(2))
-		op.Kind = []store.Kind{
-			store.OpAddField, store.OpAddField, store.OpSetField, store.OpRemoveField, store.OpGetField,
-		}[n-20]
+		kinds := []store.Kind{store.OpAddField, store.OpAddField, store.OpSetField, store.OpRemoveField, store.OpGetField}
+		op.Kind = kinds[n-20]
 		if op.Kind.CreatesName() {
 			op.Value = quipu.Int(int64(s.rng.IntN(4)))
 		}
@@ -201,8 +200,11 @@ func (s *Sim) randomOp(client int, next func()) {
 	}
 	call := c.linearizable.Invoke(client, op)
 	r := &request{
-		sim: s, client: client, readOnly: op.Kind.IsRead(), throughLog: s.chance(40),
-		hasIDs: !op.Kind.IsRead() && s.chance(60),
+		sim:        s,
+		client:     client,
+		readOnly:   op.Kind.IsRead(),
+		throughLog: s.chance(40),
+		hasIDs:     !op.Kind.IsRead() && s.chance(60),
 	}
 	if r.hasIDs {
 		o := store.Options{}
@@ -316,8 +318,9 @@ func (s *Sim) checkLogTime(r *request, ms int64) {
 func (s *Sim) writeThroughEachNode(mayRetry bool) {
 	for _, n := range s.nodes {
 		r := &request{
-			sim: s, target: n,
-			ops: []store.Op{{Kind: store.OpAdd, Tenant: quipu.DefaultTenant, Name: "last", Value: quipu.Int(1)}},
+			sim:    s,
+			target: n,
+			ops:    []store.Op{{Kind: store.OpAdd, Tenant: quipu.DefaultTenant, Name: "last", Value: quipu.Int(1)}},
 		}
 		s.startRequest(r, func(results []store.Result) {
 			switch code := results[0].Code; {
@@ -416,9 +419,10 @@ func (a *attempt) submit(timeout time.Duration) {
 		return
 	}
 	p.pool.Submit(&pool.Submission{
-		Ops: slices.Clone(r.ops), Groups: r.groups, Deadline: deadline, Done: func(x *pool.Submission) {
-			done(s.resultsOf(x))
-		},
+		Ops:      slices.Clone(r.ops),
+		Groups:   r.groups,
+		Deadline: deadline,
+		Done:     func(x *pool.Submission) { done(s.resultsOf(x)) },
 	})
 }
 

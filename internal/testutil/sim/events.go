@@ -46,16 +46,16 @@ func (s *Sim) exerciseEvent(client int, next func()) {
 	record := store.Op{Kind: store.OpSet, Tenant: eventTenant, Name: naming.HiddenPrefix + id, Options: new(store.Options)}
 	record.Options.If.Kind = store.IfAbsent
 	if s.chance(50) {
-		record.Kind, record.Name, record.Member, record.Options.If.Kind = store.OpAddItem,
-			naming.HiddenPrefix+"seen", id, store.IfItemAbsent
+		record.Kind, record.Name, record.Member = store.OpAddItem, naming.HiddenPrefix+"seen", id
+		record.Options.If.Kind = store.IfItemAbsent
 	}
 	add := store.Op{Kind: store.OpAdd, Tenant: eventTenant, Name: eventTotal, Value: eventValue}
 	from := s.rng.IntN(2)
 	rename := store.Op{Kind: store.OpRename, Tenant: eventTenant, Name: eventHashes[from]}
 	rename.Options = &store.Options{NewName: eventHashes[1-from]}
 	addField := add
-	addField.Kind, addField.Name, addField.Member = store.OpAddField, rename.Options.NewName,
-		fmt.Sprint("f", s.rng.IntN(3))
+	addField.Kind, addField.Name = store.OpAddField, rename.Options.NewName
+	addField.Member = fmt.Sprint("f", s.rng.IntN(3))
 	ops := []store.Op{add, rename, addField, s.addToSubject()}
 	var ids store.FieldList
 	ids.Add([]byte(id), store.Cell{})

@@ -44,10 +44,10 @@ func testCalls(h *harness) {
 	watch := func(kind store.PreconditionKind) store.Group {
 		return store.Group{Watches: []store.Watch{{Tenant: tenant, Name: "a", If: store.Precondition{Kind: kind}}}}
 	}
-	h.expectCall("failed watch",
-		h.submitAndCompare(addGroup(newBatch(), watch(store.IfAbsent), increment))[0], quipu.CodePrecondition, "")
-	h.expectCall("watch", h.submitAndCompare(addGroup(newBatch(), watch(store.IfExists), add("a", 1), increment))[1],
-		ok, "21")
+	failing := addGroup(newBatch(), watch(store.IfAbsent), increment)
+	h.expectCall("failed watch", h.submitAndCompare(failing)[0], quipu.CodePrecondition, "")
+	passing := addGroup(newBatch(), watch(store.IfExists), add("a", 1), increment)
+	h.expectCall("watch", h.submitAndCompare(passing)[1], ok, "21")
 
 	b, _ := newLimitedBatch(2, Increment(tenant, "c", 1).Op(tenant, noID))
 	h.expectCall("name limit", h.submitAndCompare(b)[0], ok, "0")

@@ -81,8 +81,8 @@ func testFractions(h *harness) {
 	// A rollback restores a fraction, and also the absence of one.
 	h.doOne(addDecimal("y", "0.5"))
 	atomic := store.Group{AllOrNothing: true}
-	h.submitAndCompare(addGroup(newBatch(), atomic, addDecimal("x", "0.5"),
-		addDecimal("y", "0.5"), add("z", 1, ifExists())))
+	aborted := addGroup(newBatch(), atomic, addDecimal("x", "0.5"), addDecimal("y", "0.5"), add("z", 1, ifExists()))
+	h.submitAndCompare(aborted)
 	if r := h.checkRead(get("x"), get("y")); r[0].Value != decimal("1") || r[1].Value != decimal("0.5") {
 		h.Errorf("after a rollback: got %v and %v, want 1 and 0.5", r[0].Value, r[1].Value)
 	}

@@ -364,8 +364,13 @@ func (g *Generator) duplicate(op store.Op) store.Op {
 
 func (h *harness) generator(seed uint64) *Generator {
 	return &Generator{
-		Rand: rand.New(rand.NewPCG(seed, 11)), Now: h.clock.ms.Load, LastOpNumber: h.model.LastOpNumber,
-		RetentionMs: retention.Milliseconds(), MaxNames: true, Calls: true, Quotas: true,
+		Rand:         rand.New(rand.NewPCG(seed, 11)),
+		Now:          h.clock.ms.Load,
+		LastOpNumber: h.model.LastOpNumber,
+		RetentionMs:  retention.Milliseconds(),
+		MaxNames:     true,
+		Calls:        true,
+		Quotas:       true,
 	}
 }
 

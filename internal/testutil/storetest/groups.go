@@ -74,8 +74,8 @@ func testAtomicGroups(h *harness) {
 
 	watched := func(watch store.Watch, ops ...store.Op) []store.RecordResult {
 		h.Helper()
-		return h.submitAndCompare(addGroup(newBatch(),
-			store.Group{AllOrNothing: true, Watches: []store.Watch{watch}}, ops...))
+		group := store.Group{AllOrNothing: true, Watches: []store.Watch{watch}}
+		return h.submitAndCompare(addGroup(newBatch(), group, ops...))
 	}
 	revision := h.checkRead(get("a"))[0].Revision
 	watch := store.Watch{
@@ -108,8 +108,8 @@ func testStoredRejections(h *harness) {
 	for _, attempt := range []string{"first attempt", "retry"} {
 		b := addGroup(newBatch(alone), store.Group{AllOrNothing: true}, group...)
 		b.Add(&remove, hash(remove), false /* coalesce */)
-		h.checkCodes(attempt, h.submitAndCompare(b), quipu.CodeWrongKind, quipu.CodeAborted,
-			quipu.CodeWrongKind, quipu.CodeOK)
+		h.checkCodes(attempt, h.submitAndCompare(b),
+			quipu.CodeWrongKind, quipu.CodeAborted, quipu.CodeWrongKind, quipu.CodeOK)
 	}
 	if r := h.checkRead(get("s"), get("n")); r[0].Existed || r[1].Existed {
 		h.Errorf("got %+v, want neither name to exist", r)
@@ -155,11 +155,10 @@ func testNonAtomicGroups(h *harness) {
 		h.Errorf("got a=%d, want 2", got[3].Value.Floor())
 	}
 	watch := []store.Watch{{Tenant: quipu.DefaultTenant, Name: "b", If: store.Precondition{Kind: store.IfAbsent}}}
-	h.checkCodes("watch passes",
-		h.submitAndCompare(addGroup(newBatch(), store.Group{Watches: watch}, set("b", 1), get("b"))), ok, ok)
-	h.checkCodes("watch fails",
-		h.submitAndCompare(addGroup(newBatch(), store.Group{Watches: watch}, set("b", 2), get("b"))),
-		quipu.CodePrecondition, quipu.CodePrecondition)
+	passing := addGroup(newBatch(), store.Group{Watches: watch}, set("b", 1), get("b"))
+	h.checkCodes("watch passes", h.submitAndCompare(passing), ok, ok)
+	failing := addGroup(newBatch(), store.Group{Watches: watch}, set("b", 2), get("b"))
+	h.checkCodes("watch fails", h.submitAndCompare(failing), quipu.CodePrecondition, quipu.CodePrecondition)
 	if v := h.checkRead(get("b"))[0].Value.Floor(); v != 1 {
 		h.Errorf("got b=%d, want 1", v)
 	}

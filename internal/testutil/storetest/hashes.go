@@ -83,9 +83,8 @@ func testHashes(h *harness) {
 	if !slices.Equal(got, want) {
 		h.Errorf("got fields %+v, want %+v", got, want)
 	}
-	if got := h.checkList(store.ListRequest{
-		Target: store.ListItems, Tenant: quipu.DefaultTenant, Name: "n", Limit: 1,
-	}); len(got) > 0 {
+	asSet := store.ListRequest{Target: store.ListItems, Tenant: quipu.DefaultTenant, Name: "n", Limit: 1}
+	if got := h.checkList(asSet); len(got) > 0 {
 		h.Errorf("got the items %+v of a hash, want none", got)
 	}
 }
@@ -116,8 +115,8 @@ func testRename(h *harness) {
 	// A rollback restores both names.
 	h.doAndCompare(setField("from", "f", 1), expireOp("from", withTTL(2000)), addItem("to", "i"),
 		expireOp("to", withTTL(1000)))
-	h.submitAndCompare(addGroup(newBatch(), store.Group{AllOrNothing: true}, rename("from", "to"),
-		addField("to", "f", 1), add("to", 1)))
+	atomic := store.Group{AllOrNothing: true}
+	h.submitAndCompare(addGroup(newBatch(), atomic, rename("from", "to"), addField("to", "f", 1), add("to", 1)))
 	h.subject.Restart()
 	old := h.checkRead(getField("from", "f"), item(store.OpHasItem, "to", "i"))
 	if old[0].Value.Floor() != 1 || !old[1].MemberExisted {

@@ -304,17 +304,15 @@ func optionVariants(k store.Kind) [][]option {
 	case store.OpSetField, store.OpRename:
 		v = append(v, []option{ifItemAbsent()})
 	case store.OpExpire:
-		v = append(v, []option{removeExpiry()}, []option{withTTL(-1)}, []option{
-			requireKind(store.TypeSet), withTTL(5_000_000),
-		})
+		v = append(v, []option{removeExpiry()}, []option{withTTL(-1)},
+			[]option{requireKind(store.TypeSet), withTTL(5_000_000)})
 		for cond := store.ExpiryIfNone; cond <= store.ExpiryIfSooner; cond++ {
 			for _, ms := range []int64{5_000_000, 15_000_000} {
-				v = append(v, []option{withExpiry(store.Expiry{Mode: store.ExpirySet, Cond: cond, Ms: ms})},
-					[]option{
-						withExpiry(store.Expiry{
-							Mode: store.ExpirySet, Cond: cond, Ms: epoch + ms, Absolute: true, RequireExistingExpiry: true,
-						}),
-					})
+				relative := store.Expiry{Mode: store.ExpirySet, Cond: cond, Ms: ms}
+				absolute := store.Expiry{
+					Mode: store.ExpirySet, Cond: cond, Ms: epoch + ms, Absolute: true, RequireExistingExpiry: true,
+				}
+				v = append(v, []option{withExpiry(relative)}, []option{withExpiry(absolute)})
 			}
 		}
 	}

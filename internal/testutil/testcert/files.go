@@ -16,7 +16,9 @@ func (a *Authority) WriteFiles(t testing.TB, dir string, edit ...func(*x509.Cert
 	t.Helper()
 	cert, key := a.Issue(t, edit...)
 	f := Files{
-		CA: filepath.Join(dir, "ca.crt"), Cert: filepath.Join(dir, "server.crt"), Key: filepath.Join(dir, "server.key"),
+		CA:   filepath.Join(dir, "ca.crt"),
+		Cert: filepath.Join(dir, "server.crt"),
+		Key:  filepath.Join(dir, "server.key"),
 	}
 	for path, content := range map[string][]byte{f.CA: a.PEM, f.Cert: cert, f.Key: key} {
 		// Rename, so that a concurrent reader never sees a partial file.

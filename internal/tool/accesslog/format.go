@@ -39,9 +39,9 @@ var builtinFormats = []format{
 	textFormat("haproxy", haproxyPattern+`$request"`),
 	textFormat("haproxy", haproxyPattern+`$truncated_request`), // HAProxy truncates long lines
 	textFormat("envoy", `[$time] "$request" $status $flags `+envoyPattern),
-	textFormat("envoy", `[$time] "$request" $status $flags $details $termination "$failure" `+envoyPattern), // Istio
-	textFormat("envoy", `[$time] "$request" $status $flags "$failure" `+envoyPattern),                       // older Istio
-	// Istio with Mixer.
+	// Istio, older Istio, and Istio with Mixer.
+	textFormat("envoy", `[$time] "$request" $status $flags $details $termination "$failure" `+envoyPattern),
+	textFormat("envoy", `[$time] "$request" $status $flags "$failure" `+envoyPattern),
 	textFormat("envoy", `[$time] "$request" $status $flags "$policy" "$failure" `+envoyPattern),
 	textFormat("alb", `$type $time $elb $remote_addr:$remote_port $target $request_time $target_time $response_time `+
 		`$status $number $number $bytes_sent "$request" $details`),

@@ -130,8 +130,8 @@ func decompress(r io.Reader, yield func([]byte) error) error {
 		r, err = gzip.NewReader(buffered)
 	case "zstd":
 		var d *zstd.Decoder
-		if d, err = zstd.NewReader(buffered, zstd.WithDecoderConcurrency(1),
-			zstd.WithDecoderMaxWindow(maxZstdWindow)); err == nil {
+		d, err = zstd.NewReader(buffered, zstd.WithDecoderConcurrency(1), zstd.WithDecoderMaxWindow(maxZstdWindow))
+		if err == nil {
 			defer d.Close()
 		}
 		r = d

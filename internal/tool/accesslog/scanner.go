@@ -97,7 +97,6 @@ func (s *scanner) newLine(text string) (line, bool) {
 	} else {
 		text = strings.TrimRight(strings.TrimPrefix(text, "\uFEFF"), "\r")
 	}
-	return line{
-		text: text, number: s.newlines + 1, start: s.offset, prevSum: s.sum, sum: extendSum(s.sum, text),
-	}, text != ""
+	l := line{text: text, number: s.newlines + 1, start: s.offset, prevSum: s.sum, sum: extendSum(s.sum, text)}
+	return l, text != ""
 }

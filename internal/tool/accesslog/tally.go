@@ -83,8 +83,11 @@ type tally struct {
 // newTally returns an empty tally for a batch that also holds the operations in position.
 func newTally(cfg *Config, c *calendar, position []client.Op, paths map[string]struct{}) *tally {
 	t := &tally{
-		ops: metering.NewTally(&c.Calendar, &c.retention), zone: cmp.Or(cfg.LogTimeZone, c.Location),
-		closedBefore: c.ClosedBefore, paths: paths, maxPaths: cfg.MaxPaths,
+		ops:          metering.NewTally(&c.Calendar, &c.retention),
+		zone:         cmp.Or(cfg.LogTimeZone, c.Location),
+		closedBefore: c.ClosedBefore,
+		paths:        paths,
+		maxPaths:     cfg.MaxPaths,
 	}
 	overhead := store.MaxEncodedOpSize(&store.Op{Tenant: c.Tenant, Options: new(store.Options)})
 	t.maxBytes = limit.ShardBatchBytes - store.MaxEncodedGroupSize(&store.Group{}) -

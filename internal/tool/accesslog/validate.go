@@ -182,8 +182,8 @@ func (im *importer) suggestField(f field, r *record) string {
 		fix = fmt.Sprintf("use --field %s=%s", fieldNames[f], cmp.Or(guess, "KEY"))
 	}
 	switch {
-	case f.isRequired() && im.cfg.AllowUnparsed, !chosenByUser && guess == "" &&
-		(f.isRequired() || f == fieldTime || !present):
+	case f.isRequired() && im.cfg.AllowUnparsed,
+		!chosenByUser && guess == "" && (f.isRequired() || f == fieldTime || !present):
 		return ""
 	case f.isRequired():
 		return fix + ", or use --allow-unparsed to count the lines as they are"

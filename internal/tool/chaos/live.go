@@ -119,9 +119,8 @@ func (l liveView) title() string {
 }
 
 func (l liveView) nodeTable() []string {
-	lines := []string{
-		dimStyle.Render(fmt.Sprintf("%-6s %-8s %-10s %8s %9s  %s", "NODE", "ROLE", "STATE", "PID", "RESTARTS", "FAULT")),
-	}
+	header := fmt.Sprintf("%-6s %-8s %-10s %8s %9s  %s", "NODE", "ROLE", "STATE", "PID", "RESTARTS", "FAULT")
+	lines := []string{dimStyle.Render(header)}
 	for _, n := range l.snap.Nodes {
 		style := okStyle
 		switch {
@@ -135,8 +134,8 @@ func (l liveView) nodeTable() []string {
 			pid = fmt.Sprint(n.PID)
 		}
 		state := style.Render(fmt.Sprintf("%-10s", n.State))
-		lines = append(lines,
-			fmt.Sprintf("%-6s %-8s %s %8s %9d  %s", n.Name, n.Role, state, pid, n.Restarts, faultStyle.Render(n.Fault)))
+		row := fmt.Sprintf("%-6s %-8s %s %8s %9d  %s", n.Name, n.Role, state, pid, n.Restarts, faultStyle.Render(n.Fault))
+		lines = append(lines, row)
 	}
 	return lines
 }

@@ -48,8 +48,8 @@ const (
 // Errors returned by Table.Resolve. They are sent to clients.
 var (
 	errUnknown = errors.New("it has expired or belongs to another scan; restart the scan from 0")
-	errNoPeers = errors.New(
-		"this node did not issue it and has no peers to ask; send all pages of a scan to the same node")
+	errNoPeers = errors.New("this node did not issue it and has no peers to ask; " +
+		"send all pages of a scan to the same node")
 )
 
 // Peers gives a Table access to the other nodes of its cluster. It must be safe for concurrent use.
@@ -90,7 +90,11 @@ type Table struct {
 // NewTable returns an empty table for the named node. If peers is nil, only this node's cursors resolve.
 func NewTable(node string, peers Peers) *Table {
 	return &Table{
-		node: node, peers: peers, callSlots: make(map[string]chan struct{}), unused: make(positions), used: make(positions),
+		node:      node,
+		peers:     peers,
+		callSlots: make(map[string]chan struct{}),
+		unused:    make(positions),
+		used:      make(positions),
 	}
 }
 

@@ -38,9 +38,8 @@ func (vm *VM) newEnvironment() *lua.LTable {
 		"cjson":    vm.newLibrary(jsonLibrary, constants{"null": vm.jsonNull}),
 	})
 	vm.globals.RawSetString("_G", vm.globals)
-	vm.globals.Metatable = vm.newLibrary(library{"__index": func(vm *VM) int {
-		return vm.failMissingGlobal(vm.l.Get(2))
-	}}, nil)
+	missingGlobal := func(vm *VM) int { return vm.failMissingGlobal(vm.l.Get(2)) }
+	vm.globals.Metatable = vm.newLibrary(library{"__index": missingGlobal}, nil)
 	vm.next = vm.globals.RawGetString("next")
 	vm.nextElement = vm.newFunction("ipairs", (*VM).baseNextElement)
 

@@ -114,21 +114,21 @@ var grammar = map[string]string{
 		local function two(x) return x, 7 end local g = two
 		local function f(c, ...) $S $S return $N, ... end
 		$S $S p(f($N, $V)) $S p(a, b, c, u, v, t[1], t[2], t.x, (g(1))) return log`,
-	"S": `$L = $N | $L, $L = $N, $N | $L, u, $L = $N, $V, $N | u, v = $V | $L, ` +
-		`$L = two($N) | v = $V | u = $V, $V | p($V, $V) | local a = $N | local b, u = $N | local u, v = $V, ` +
-		`$V | if $V then $S $S end | if $V then $S elseif $V then $S else $S end | do $S $S end | for a = 1, ` +
-		`2 do $B end | for b, v in ipairs({$N, $N}) do $B end | for c in next, {1, ` +
-		`2} do $B end | while $V do fuel = fuel - 1 if fuel < 0 then break end $B end | ` +
-		`repeat fuel = fuel - 1 $S until fuel < 0 or $V | g = function(b) a = a + 1 return c ` +
-		`+ b end | p((g($N))) | p((pcall(function(...) $S if $V then error() end $S end))) | p((function(a, ` +
-		`b) $S return $V end)($N, $N))`,
+	"S": `$L = $N | $L, $L = $N, $N | $L, u, $L = $N, $V, $N | u, v = $V | $L, $L = two($N) | v = $V | ` +
+		`u = $V, $V | p($V, $V) | local a = $N | local b, u = $N | local u, v = $V, $V | if $V then $S $S end | ` +
+		`if $V then $S elseif $V then $S else $S end | do $S $S end | for a = 1, 2 do $B end | ` +
+		`for b, v in ipairs({$N, $N}) do $B end | for c in next, {1, 2} do $B end | ` +
+		`while $V do fuel = fuel - 1 if fuel < 0 then break end $B end | ` +
+		`repeat fuel = fuel - 1 $S until fuel < 0 or $V | g = function(b) a = a + 1 return c + b end | ` +
+		`p((g($N))) | p((pcall(function(...) $S if $V then error() end $S end))) | ` +
+		`p((function(a, b) $S return $V end)($N, $N))`,
 	"B": `$S | $S $S | break | $S if $V then $S break end $S`,
 	"L": `a | b | c | t[1] | t[2] | t.x`,
-	"N": `$L | $L | $K | $N + $N | $N - $N | $N * $K | ($N) % 7 | -($N) | ($V and $N or ` +
-		`$N) | (p($N)) | (two($N)) | #{$N, two($N)} | math.max($N, $N) | ({$N, x=$N}).x | ('010' + $N) | #($K .. $K)`,
+	"N": `$L | $L | $K | $N + $N | $N - $N | $N * $K | ($N) % 7 | -($N) | ($V and $N or $N) | (p($N)) | ` +
+		`(two($N)) | #{$N, two($N)} | math.max($N, $N) | ({$N, x=$N}).x | ('010' + $N) | #($K .. $K)`,
 	"K": `1 | 2 | 0.5 | 1000`,
-	"V": `u | v | nil | true | false | 's' | $N | $V and $V | $V or $V | ($V and $V) | ($V ` +
-		`or $V) | not ($V) | ($N < $N) | ($N >= $N) | (($V) == ($V)) | (u ~= $N) | two($V) | p($V)`,
+	"V": `u | v | nil | true | false | 's' | $N | $V and $V | $V or $V | ($V and $V) | ($V or $V) | ` +
+		`not ($V) | ($N < $N) | ($N >= $N) | (($V) == ($V)) | (u ~= $N) | two($V) | p($V)`,
 
 	"TABLE": `local t, log = $I, {}
 		local function sum() local n = 0 for k, v in pairs(t) do n = n + v * (1 + (tonumber(k) or 99)) end
@@ -145,13 +145,13 @@ var grammar = map[string]string{
 	"P": `$C | $C* | $C+ | $C- | $C? | ($P) | () | $P$P | $P$P | ^ | $ | %b() | %f[%a] | (.)%1`,
 	"C": `a | b | . | %a | %D | %( | %- | [ab] | [^a] | [a-c%d] | [%a-]`,
 
-	"FORMAT": `local x = $X + 0 return {string.format('%$F$W$D', x), tostring(x), ` +
-		`redis.call('ECHO', x)} -- adding 0 clears the sign of zero`,
+	"FORMAT": `local x = $X + 0 ` +
+		`return {string.format('%$F$W$D', x), tostring(x), redis.call('ECHO', x)} -- adding 0 clears the sign of zero`,
 	"F": ` | - | + | 0 | # | +0 | -0`,
 	"W": ` | 8 | 20 | .1 | .3 | 12.5 | .17`,
 	"D": `d | x | o | u | e | f | g | G | s`,
-	"X": `1 | 7 | 0.1 | 2.5 | 1e5 | 123456789 | 1e-4 | -($X) | ($X + $X) | ($X * $X) ` +
-		`| ($X / 3) | ($X % 0.7) | math.floor($X)`,
+	"X": `1 | 7 | 0.1 | 2.5 | 1e5 | 123456789 | 1e-4 | ` +
+		`-($X) | ($X + $X) | ($X * $X) | ($X / 3) | ($X % 0.7) | math.floor($X)`,
 }
 
 var symbol = regexp.MustCompile(`\$[A-Z]`)

@@ -137,8 +137,8 @@ func (r *rewriter) stmt(stmt ast.Stmt) ast.Stmt {
 }
 
 // assignment evaluates all operands into new locals, and then assigns them from right to left, as
-// Lua does. gopher-lua computes directly into the targets, which breaks "a, b = b, a" and "a = f(a)
-// and a + 1", among others.
+// Lua does. gopher-lua computes directly into the targets, which breaks "a, b = b, a" and
+// "a = f(a) and a + 1", among others.
 func (r *rewriter) assignment(targets, values []ast.Expr) ast.Stmt {
 	var operandNames, valueNames []string
 	var operands []ast.Expr
@@ -156,8 +156,8 @@ func (r *rewriter) assignment(targets, values []ast.Expr) ast.Stmt {
 		}
 		operandNames = append(operandNames, object, key)
 		operands = append(operands, r.expr(field.Object), r.expr(field.Key))
-		stores = append(stores,
-			at(r, &ast.FuncCallStmt{Expr: r.operator("(set)", r.idents([]string{object, key, value})...)}))
+		setCall := r.operator("(set)", r.idents([]string{object, key, value})...)
+		stores = append(stores, at(r, &ast.FuncCallStmt{Expr: setCall}))
 	}
 	slices.Reverse(stores)
 	evaluate := r.local(append(operandNames, valueNames...), append(operands, r.exprs(values)...)...)
@@ -201,10 +201,12 @@ func (r *rewriter) loop(loop ast.Stmt) ast.Stmt {
 	// has an upvalue of its own.
 	r.charge(functionSteps)
 	anchor := []string{"(anchor)"}
-	capture := at(r,
-		&ast.FunctionExpr{ParList: &ast.ParList{}, Stmts: []ast.Stmt{at(r, &ast.ReturnStmt{Exprs: r.idents(anchor)})}})
-	unreachable := at(r,
-		&ast.IfStmt{Condition: at(r, &ast.FalseExpr{}), Then: []ast.Stmt{r.local([]string{"(unused)"}, capture)}})
+	returnAnchor := at(r, &ast.ReturnStmt{Exprs: r.idents(anchor)})
+	capture := at(r, &ast.FunctionExpr{ParList: &ast.ParList{}, Stmts: []ast.Stmt{returnAnchor}})
+	unreachable := at(r, &ast.IfStmt{
+		Condition: at(r, &ast.FalseExpr{}),
+		Then:      []ast.Stmt{r.local([]string{"(unused)"}, capture)},
+	})
 	return r.do(r.local(anchor), unreachable, loop)
 }
 

@@ -81,8 +81,11 @@ type run struct {
 func NewVM() *VM {
 	vm := &VM{names: make(map[*lua.LFunction]string)}
 	vm.root = lua.NewState(lua.Options{
-		SkipOpenLibs: true, CallStackSize: maxCallDepth, RegistrySize: 512, RegistryGrowStep: 4096,
-		RegistryMaxSize: maxStackValues,
+		SkipOpenLibs:     true,
+		CallStackSize:    maxCallDepth,
+		RegistrySize:     512,
+		RegistryGrowStep: 4096,
+		RegistryMaxSize:  maxStackValues,
 	})
 	vm.readOnly = vm.root.CreateTable(0, 0)
 	vm.keys = vm.root.CreateTable(0, 0)
@@ -112,7 +115,10 @@ func (vm *VM) Run(dst []byte, req *Request) (reply []byte, outcome Outcome) {
 	thrown := vm.protect()
 	reply = vm.reply
 	outcome = Outcome{
-		Failed: thrown != nil, Stopped: vm.stepsLeft < 0, Steps: limit - max(vm.stepsLeft, 0), Panic: vm.panicText,
+		Failed:  thrown != nil,
+		Stopped: vm.stepsLeft < 0,
+		Steps:   limit - max(vm.stepsLeft, 0),
+		Panic:   vm.panicText,
 	}
 	if outcome.Failed {
 		message := fmt.Sprintf("ERR script exceeded the limit of %d steps, which bounds its time and memory", limit)

@@ -37,8 +37,11 @@ type Memory struct {
 func NewMemory(layout table.Layout) *Memory {
 	layout.Shards = cmp.Or(layout.Shards, table.DefaultShards)
 	m := &Memory{
-		Clock: time.Now, layout: layout, heads: make([]table.Head, layout.Shards),
-		blobs: make(map[table.BlobID][]byte), deleted: make(map[table.BlobID]bool),
+		Clock:      time.Now,
+		layout:     layout,
+		heads:      make([]table.Head, layout.Shards),
+		blobs:      make(map[table.BlobID][]byte),
+		deleted:    make(map[table.BlobID]bool),
 		heartbeats: make(map[string]table.Heartbeat),
 	}
 	for range layout.Shards {
@@ -57,8 +60,8 @@ type Call struct {
 
 // IsWrite reports whether the call can change the database.
 func (c Call) IsWrite() bool {
-	return slices.Contains([]string{"Acquire", "Update", "PutBlob", "DeleteBlob", "PutHeartbeat", "DeleteHeartbeat"},
-		c.Method)
+	writes := []string{"Acquire", "Update", "PutBlob", "DeleteBlob", "PutHeartbeat", "DeleteHeartbeat"}
+	return slices.Contains(writes, c.Method)
 }
 
 // Interceptor injects faults into a connection. It is called concurrently, once for each call, and
