@@ -48,6 +48,7 @@ func testRandom(t *testing.T, seeds uint64) {
 const (
 	senders          = 3
 	batchesPerSender = table.RingSlots // enough for the ring to wrap around
+	maxBatchOps      = 6               // of randomBatch
 	// maxDelay limits how long a database call is paused or delayed.
 	maxDelay = 30 * time.Second
 )
@@ -66,11 +67,11 @@ type simulation struct {
 	reads        []observation
 }
 
-// observation is the result of a read. It must match the model at some revision from minRevision on.
+// observation is the result of a read. It must match the model at some revision in its range.
 type observation struct {
-	minRevision uint64
-	result      any
-	want        func(*model.Model) any
+	minRevision, maxRevision uint64
+	result                   any
+	want                     func(*model.Model) any
 }
 
 func (s *simulation) intn(n int) int {
@@ -300,6 +301,7 @@ func (s *simulation) read(o *Shard) {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	seen.maxRevision = s.acknowledged + senders*maxBatchOps // each sender can have one unacknowledged batch
 	s.reads = append(s.reads, seen)
 }
 
@@ -314,6 +316,9 @@ func (s *simulation) check() {
 	m.Begin(0, "all", testIncarnation)
 	matchReads := func() {
 		s.reads = slices.DeleteFunc(s.reads, func(r observation) bool {
+			if m.LastOpNumber() > r.maxRevision {
+				s.Fatalf("a read matches no revision from %d to %d: got %+v", r.minRevision, r.maxRevision, r.result)
+			}
 			return r.minRevision <= m.LastOpNumber() && reflect.DeepEqual(r.result, r.want(m))
 		})
 	}
