@@ -225,17 +225,42 @@ func (n *node) addToTenant(tenant string) store.Result {
 	return n.submit(store.Op{Kind: store.OpAdd, Tenant: tenant, Name: "n", Value: quipu.Int(1)})
 }
 
-// TestRestoreIntoOtherShards interrupts a change of layout at each of its steps.
-func TestRestoreIntoOtherShards(t *testing.T) {
-	runCluster(t, func(c *cluster) {
-		c.newDatabase(restoreShards + 1)
-		n := c.start("a")
-		tenants := strings.Fields("a b c d e f g h")
-		for _, tenant := range tenants {
-			n.addToTenant(tenant)
-		}
-		backup := n.backup()
+var spreadTenants = strings.Fields("a b c d e f g h")
 
+// backUpTenants returns a backup of a new database, in which each of spreadTenants has the count 1.
+func (c *cluster) backUpTenants(shards int) []byte {
+	c.newDatabase(shards)
+	n := c.start("a")
+	for _, tenant := range spreadTenants {
+		n.addToTenant(tenant)
+	}
+	return n.backup()
+}
+
+// wantTenants checks that a new node finds the counts of backUpTenants.
+func (c *cluster) wantTenants() {
+	c.Helper()
+	n := c.start("a")
+	for _, tenant := range spreadTenants {
+		if r := n.addToTenant(tenant); r.Value != quipu.Int(2) {
+			c.Errorf("tenant %s: got %+v, want 2", tenant, r)
+		}
+	}
+}
+
+func TestRestoreIntoMoreShards(t *testing.T) {
+	runCluster(t, func(c *cluster) {
+		backup := c.backUpTenants(restoreShards)
+		c.newDatabase(restoreShards + 1)
+		c.mustRestore(backup)
+		c.wantTenants()
+	})
+}
+
+// TestRestoreIntoFewerShards interrupts a change of layout at each of its steps.
+func TestRestoreIntoFewerShards(t *testing.T) {
+	runCluster(t, func(c *cluster) {
+		backup := c.backUpTenants(restoreShards + 1)
 		c.newDatabase(restoreShards)
 		for _, interrupted := range []string{
 			"converting shard 1 of 3", "converting shard 3 of 3", "loading shard 1 of 2", "loading shard 2 of 2",
@@ -253,12 +278,7 @@ func TestRestoreIntoOtherShards(t *testing.T) {
 			}
 		}
 		c.mustRestore(backup)
-		n = c.start("a")
-		for _, tenant := range tenants {
-			if r := n.addToTenant(tenant); r.Value != quipu.Int(2) {
-				c.Errorf("tenant %s: got %+v, want 2", tenant, r)
-			}
-		}
+		c.wantTenants()
 	})
 }
 
