@@ -55,8 +55,39 @@ func (c *chart) text(class string, x, y int, text string) {
 
 func (c *chart) finish() string { return c.String() + "</svg>\n" }
 
-// comparisonBars lists the bars of each panel. The first bar of a job has its heading.
-var comparisonBars = []struct{ heading, label, class, selector string }{
+// A bar is one row of a bar chart. Only the first bar of a group has a heading.
+type bar struct{ heading, label, class, selector string }
+
+// A panel is one column of a bar chart. It shows the medians of one unit, on a scale of its own.
+type panel struct{ title, results, unit string }
+
+// bars draws the same bars in two panels, side by side.
+func (c *chart) bars(bars []bar, panels [2]panel) {
+	const top, left, panelWidth, longestBar, rowHeight, groupGap = 84, 230, 285, 205, 21, 16
+	for i, p := range panels {
+		var rates []float64
+		for _, b := range bars {
+			rates = append(rates, h.Median(rounds(p.results, strings.Fields(b.selector), p.unit)))
+		}
+		x, y := left+i*panelWidth, top
+		c.text("bold", x, y+8, p.title)
+		for row, b := range bars {
+			y += rowHeight
+			if b.heading != "" {
+				y += groupGap
+			}
+			if i == 0 {
+				c.text("bold", 20, y, b.heading)
+				c.text("end", left-10, y, b.label)
+			}
+			length := int(longestBar * rates[row] / slices.Max(rates))
+			c.rect(b.class, x, y-12, length, 15)
+			c.text("", x+length+6, y, h.Format(rates[row]))
+		}
+	}
+}
+
+var comparisonBars = []bar{
 	{"Add", "Quipu", "quipu", "job=add server=quipu"},
 	{"", "Quipu, Redis protocol", "quipu", "job=add-resp server=quipu"},
 	{"", "PostgreSQL", "other", "job=add server=postgres"},
@@ -69,32 +100,33 @@ var comparisonBars = []struct{ heading, label, class, selector string }{
 	{"", "Redis script", "other", "job=consume server=redis"},
 }
 
-// comparisonChart draws the results of the scenarios single and batched side by side.
+// comparisonChart draws the results of the scenarios single and batched.
 func comparisonChart(single, batched string) string {
-	const top, left, panelWidth, longestBar, rowHeight, jobGap = 84, 230, 285, 205, 21, 16
 	c := newChart(365, "Durable, deduplicated writes per second",
 		"One node each. Longer is better. Each panel has its own scale.")
-	for i, panel := range []struct{ title, results string }{{"Single requests", single}, {"Batches of 100", batched}} {
-		var rates []float64
-		for _, bar := range comparisonBars {
-			rates = append(rates, h.Median(rounds(panel.results, strings.Fields(bar.selector), "ops/s")))
-		}
-		x, y := left+i*panelWidth, top
-		c.text("bold", x, y+8, panel.title)
-		for row, bar := range comparisonBars {
-			y += rowHeight
-			if bar.heading != "" {
-				y += jobGap
-			}
-			if i == 0 {
-				c.text("bold", 20, y, bar.heading)
-				c.text("end", left-10, y, bar.label)
-			}
-			length := int(longestBar * rates[row] / slices.Max(rates))
-			c.rect(bar.class, x, y-12, length, 15)
-			c.text("", x+length+6, y, h.Format(rates[row]))
-		}
-	}
+	c.bars(comparisonBars, [2]panel{{"Single requests", single, "ops/s"}, {"Batches of 100", batched, "ops/s"}})
+	return c.finish()
+}
+
+var scalingBars = []bar{
+	{"64 tenants", "1 node", "quipu", "tenants=64 nodes=1"},
+	{"", "2 nodes", "quipu", "tenants=64 nodes=2"},
+	{"", "4 nodes", "quipu", "tenants=64 nodes=4"},
+	{"", "8 nodes", "quipu", "tenants=64 nodes=8"},
+	{"One tenant", "1 node", "quipu", "tenants=1 nodes=1"},
+	{"", "2 nodes", "quipu", "tenants=1 nodes=2"},
+	{"", "4 nodes", "quipu", "tenants=1 nodes=4"},
+	{"", "8 nodes", "quipu", "tenants=1 nodes=8"},
+}
+
+// scalingChart draws the results of the scenario scaling.
+func scalingChart(results string) string {
+	c := newChart(307, "Events per second on Cassandra, by number of nodes",
+		fmt.Sprintf("Each node has %d%% of a core. Longer is better. Each panel has its own scale.", nodeCPUPercent))
+	c.bars(scalingBars, [2]panel{
+		{"Single requests", results, "single-ops/s"},
+		{"Batches of 100", results, "batched-ops/s"},
+	})
 	return c.finish()
 }
 

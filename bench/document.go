@@ -38,7 +38,7 @@ func generateDocument() (map[string]string, error) {
 			header(first, "commit"), header(first, "goos"), header(first, "goarch"), header(first, "cpus")),
 	}
 	for name, t := range tables {
-		if blocks[name], err = t.render(results[name]); err != nil {
+		if blocks[name], err = t.render(results[scenarioOf(name)]); err != nil {
 			return nil, fmt.Errorf("table %s: %w", name, err)
 		}
 	}
@@ -60,16 +60,21 @@ func generateDocument() (map[string]string, error) {
 		docPath:               page,
 		"docs/comparison.svg": comparisonChart(results["single"], results["batched"]),
 		"docs/failover.svg":   failoverChart(results["failover"]),
+		"docs/scaling.svg":    scalingChart(results["scaling"]),
 	}, nil
 }
 
 // blockPattern matches a generated part of the page, with the comments around it.
 var blockPattern = regexp.MustCompile(`(?s)<!-- generated: (\S+) -->\n.*?<!-- end -->`)
 
-// readResults returns the results of every table by name. They must all be of one commit.
+// readResults returns the results of every published scenario by name. They must all be of one commit.
 func readResults(dir fs.FS) (map[string]string, error) {
 	results, byCommit := make(map[string]string), make(map[string][]string)
-	for _, name := range slices.Sorted(maps.Keys(tables)) {
+	for _, s := range scenarios {
+		if s.TestOnly {
+			continue
+		}
+		name := s.Name
 		data, err := fs.ReadFile(dir, name+".txt")
 		if err != nil {
 			return nil, fmt.Errorf("%s has no results (run make bench-record): %w", name, err)

@@ -22,20 +22,13 @@ var scenarios = []h.Scenario{
 	{Name: "failover", Summary: "stalls after a node is killed or hangs", Rounds: 3, Define: failover},
 	{Name: "overload", Summary: "goodput during and after a spike (root)", Rounds: 3, Isolated: true, Define: overload},
 	{Name: "cassandra", Summary: "Cassandra, compared with the embedded store", Rounds: 3, Define: cassandra},
+	{Name: "scaling", Summary: "1 to 8 nodes on Cassandra (root)", Rounds: 3, Define: scaling},
 	{Name: "otlp", Summary: "OTLP, compared with the OpenTelemetry Collector", Rounds: 3, WarmUp: true, Define: otlp},
-	{
-		Name: "busy-month", Summary: "month with 8 million events (not in all)", Rounds: 1, TestOnly: true, Define: busyMonth,
-	},
-	{Name: "capacity", Summary: "a million customers (not in all)", Rounds: 3, TestOnly: true, Define: capacity},
-	{Name: "scaling", Summary: "1 to 8 nodes on Cassandra (root; not in all)", Rounds: 3, TestOnly: true, Define: scaling},
-	{
-		Name: "move", Summary: "a restore from the embedded store into Cassandra (not in all)",
-		Rounds: 1, TestOnly: true, Define: move,
-	},
-	{
-		Name: "id-soak", Summary: "a test with 100 million request IDs (not in all)", Rounds: 1,
-		TestOnly: true, Define: idSoak,
-	},
+
+	{Name: "busy-month", Summary: "month with 8 million events", Rounds: 1, TestOnly: true, Define: busyMonth},
+	{Name: "capacity", Summary: "a million customers", Rounds: 3, TestOnly: true, Define: capacity},
+	{Name: "move", Summary: "a restore from the embedded store into Cassandra", Rounds: 1, TestOnly: true, Define: move},
+	{Name: "id-soak", Summary: "a test with 100 million request IDs", Rounds: 1, TestOnly: true, Define: idSoak},
 }
 
 func main() {

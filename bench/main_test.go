@@ -36,7 +36,7 @@ func TestReadResults(t *testing.T) {
 	} {
 		dir := fstest.MapFS{}
 		for name := range tables {
-			dir[name+".txt"] = &fstest.MapFile{Data: []byte("commit: a\n")}
+			dir[scenarioOf(name)+".txt"] = &fstest.MapFile{Data: []byte("commit: a\n")}
 		}
 		dir["aged.txt"].Data = []byte(tc.aged)
 		if tc.aged == "" {
@@ -51,18 +51,21 @@ func TestReadResults(t *testing.T) {
 
 // TestSelectors checks that each row and column refers to a case, so that a renamed case does not waste a long run.
 func TestSelectors(t *testing.T) {
+	cases := make(map[string][]*h.Case)
 	for _, s := range scenarios {
 		var b h.Build
 		s.Define(&b)
-		table, ok := tables[s.Name]
-		if !ok && !s.TestOnly {
+		cases[s.Name] = b.Cases
+		if _, ok := tables[s.Name]; !ok && !s.TestOnly {
 			t.Errorf("%s has no table", s.Name)
 		}
+	}
+	for name, table := range tables {
 		for _, entry := range slices.Concat(table.rows, table.columns) {
 			_, selector, _ := strings.Cut(entry, " |")
 			keys := slices.DeleteFunc(strings.Fields(selector), func(word string) bool { return !strings.Contains(word, "=") })
-			if !slices.ContainsFunc(b.Cases, func(c *h.Case) bool { return hasKeys(c.Name, keys) }) {
-				t.Errorf("%s: %q matches no case", s.Name, entry)
+			if !slices.ContainsFunc(cases[scenarioOf(name)], func(c *h.Case) bool { return hasKeys(c.Name, keys) }) {
+				t.Errorf("%s: %q matches no case", name, entry)
 			}
 		}
 	}

@@ -189,8 +189,8 @@ func serviceName(sender int) string { return fmt.Sprint("service-", sender) }
 
 func labelsOf(series int) (method, status, route string) {
 	rest := series / len(methods)
-	return methods[series%len(methods)], statuses[rest%len(statuses)], fmt.Sprintf("/api/v1/resource%d/:id",
-		rest/len(statuses))
+	route = fmt.Sprintf("/api/v1/resource%d/:id", rest/len(statuses))
+	return methods[series%len(methods)], statuses[rest%len(statuses)], route
 }
 
 func setAttributes(attributes pcommon.Map, pairs ...string) {

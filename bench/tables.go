@@ -20,70 +20,141 @@ type table struct {
 	columns, rows []string
 }
 
-// tables holds the tables by the name of their scenario.
+// tables holds the tables by name. A name is that of a scenario, optionally followed by a slash and a topic.
 var tables = map[string]table{
-	"disk": {"Disk", latencyColumns, []string{"Synchronous write of 4 KiB | block=4KiB"}},
-	"single": {
-		"Writes per second", jobColumns, append(slices.Clone(jobRows), "Consume, one busy quota | job=busy-quota"),
+	"disk":        {"Disk", latencyColumns, []string{"Synchronous write of 4 KiB | block=4KiB"}},
+	"single":      {"Writes per second", jobColumns, singleRows},
+	"single/cpu":  {"CPU per write, µs", cpuColumns(jobServers), singleRows},
+	"batched":     {"Writes per second", jobColumns, jobRows},
+	"batched/cpu": {"CPU per write, µs", cpuColumns(jobServers), jobRows},
+	"shared": {
+		corner:  "Calls per second",
+		columns: []string{"Quipu | server=quipu", "Quipu, 3 nodes | server=cluster"},
+		rows:    []string{"Add | job=add", "Event | job=event", "Consume | job=consume"},
 	},
-	"batched": {"Writes per second", jobColumns, jobRows},
-	"shared": {"Calls per second", []string{"Quipu | server=quipu", "Quipu, 3 nodes | server=cluster"}, []string{
-		"Add | job=add", "Event | job=event", "Consume | job=consume",
-	}},
-	"month": {"One million events", []string{"Quipu | server=quipu", "PostgreSQL | server=postgres"}, []string{
-		"Events per second | ops/s",
-		"CPU time per event, µs | cpu-us/op",
-		"Bytes of disk per event | disk-B/op",
-		"Report: the busiest customer by day, ms | customer-ms",
-		"Report: all customers together by day, ms | days-ms",
-		"Report: the total of each customer, ms | invoices-ms",
-		"Report: the top 10 customers, ms | top-ms",
-		"Report: the top 10 of three weeks, ms | top-weeks-ms",
-	}},
-	"incr": {"`INCR` per second", []string{
-		"Quipu | server=quipu tls=false", "Redis | server=redis tls=false",
-		"Quipu, TLS | server=quipu tls=true", "Redis, TLS | server=redis tls=true",
-	}, []string{"1 connection | load=1x1", "50 connections | load=50x1", "50 connections, pipelines of 16 | load=50x16"}},
-	"production": {"Load", append([]string{"Adds per second |"}, latencyColumns...), []string{
-		"HTTP, 250 requests per second | protocol=http rate=250",
-		"HTTP, 1,000 requests per second | protocol=http rate=1000",
-		"HTTP, 200 batches of 100 per second | protocol=http batch=100",
-		"Redis protocol, 2,000 commands per second | protocol=resp",
-	}},
-	"aged": {"Event IDs", []string{
-		"First million, per second | first-ops/s", "After 8 million, per second |", "Peak memory, MiB | peak-MiB",
-	}, []string{"Ordered by time (UUIDv7) | id=uuid7", "Random (UUIDv4) | id=uuid4"}},
-	"failover": {"Slowest write, ms", []string{"Median round | stall-ms", "Worst round | stall-ms max"}, []string{
-		"The leader is killed | fault=kill node=leader",
-		"The leader hangs | fault=hang node=leader",
-		"A follower hangs | fault=hang node=follower",
-		"On Cassandra, the tenant's owner is killed | node=owner",
-	}},
-	"overload": {"Requests", []string{
-		"Capacity per second | capacity-req/s", "During the spike, % of capacity | spike-%", "Afterward, % of load | after-%",
-	}, []string{"Single adds | batch=1", "Batches of 200 adds | batch=200"}},
-	"cassandra": {
-		"Events per second", []string{"Embedded store | store=embedded", "Cassandra | store=cassandra"}, []string{
-			"Single requests, one tenant | batch=1 tenants=1", "Single requests, 64 tenants | batch=1 tenants=64",
-			"Batches of 100, one tenant | batch=100 tenants=1", "Batches of 100, 64 tenants | batch=100 tenants=64",
+	"month": {
+		corner:  "One million events",
+		columns: []string{"Quipu | server=quipu", "PostgreSQL | server=postgres"},
+		rows: []string{
+			"Events per second | ops/s",
+			"Server CPU per event, µs | cpu-us/op",
+			"Client CPU per event, µs | client-us/op",
+			"Bytes of disk per event | disk-B/op",
+			"Report: the busiest customer by day, ms | customer-ms",
+			"Report: all customers together by day, ms | days-ms",
+			"Report: the total of each customer, ms | invoices-ms",
+			"Report: the top 10 customers, ms | top-ms",
+			"Report: the top 10 of three weeks, ms | top-weeks-ms",
 		},
 	},
-	"otlp": {"Points per second", []string{"Quipu | server=quipu", "Collector | server=collector"}, []string{
-		"Delta sums | histogram=false temporality=delta",
-		"Cumulative sums | histogram=false temporality=cumulative",
-		"Delta histograms | histogram=true temporality=delta",
-		"Cumulative histograms | histogram=true temporality=cumulative",
-	}},
+	"incr":     {"`INCR` per second", slices.Concat(incrServers, incrTLSServers), incrRows},
+	"incr/cpu": {"CPU per `INCR`, µs", cpuColumns(incrServers), incrRows},
+	"production": {
+		corner:  "Load",
+		columns: append([]string{"Adds per second |"}, latencyColumns...),
+		rows: []string{
+			"HTTP, 250 requests per second | protocol=http rate=250",
+			"HTTP, 1,000 requests per second | protocol=http rate=1000",
+			"HTTP, 200 batches of 100 per second | protocol=http batch=100",
+			"Redis protocol, 2,000 commands per second | protocol=resp",
+		},
+	},
+	"aged": {
+		corner: "Event IDs",
+		columns: []string{
+			"First million, per second | first-ops/s",
+			"After 8 million, per second |",
+			"Peak memory, MiB | peak-MiB",
+		},
+		rows: []string{"Ordered by time (UUIDv7) | id=uuid7", "Random (UUIDv4) | id=uuid4"},
+	},
+	"failover": {
+		corner:  "Slowest write, ms",
+		columns: []string{"Median round | stall-ms", "Worst round | stall-ms max"},
+		rows: []string{
+			"The leader is killed | fault=kill node=leader",
+			"The leader hangs | fault=hang node=leader",
+			"A follower hangs | fault=hang node=follower",
+			"On Cassandra, the tenant's owner is killed | node=owner",
+		},
+	},
+	"overload": {
+		corner: "Requests",
+		columns: []string{
+			"Capacity per second | capacity-req/s",
+			"During the spike, % of capacity | spike-%",
+			"Afterward, % of load | after-%",
+		},
+		rows: []string{"Single adds | batch=1", "Batches of 200 adds | batch=200"},
+	},
+	"cassandra": {
+		corner:  "Events per second",
+		columns: []string{"Embedded store | store=embedded", "Cassandra | store=cassandra"},
+		rows: []string{
+			"Single requests, one tenant | batch=1 tenants=1",
+			"Single requests, 64 tenants | batch=1 tenants=64",
+			"Batches of 100, one tenant | batch=100 tenants=1",
+			"Batches of 100, 64 tenants | batch=100 tenants=64",
+		},
+	},
+	"scaling": {
+		corner:  "Events per second",
+		columns: []string{"1 node | nodes=1", "2 nodes | nodes=2", "4 nodes | nodes=4", "8 nodes | nodes=8"},
+		rows: []string{
+			"Single requests, 64 tenants | single-ops/s tenants=64",
+			"Single requests, one tenant | single-ops/s tenants=1",
+			"Batches of 100, 64 tenants | batched-ops/s tenants=64",
+			"Batches of 100, one tenant | batched-ops/s tenants=1",
+		},
+	},
+	"otlp":     {"Points per second", otlpServers, otlpRows},
+	"otlp/cpu": {"CPU per point, µs", cpuColumns(otlpServers), otlpRows},
 }
 
 var (
 	latencyColumns = []string{"p50, ms | p50-ms", "p99, ms | p99-ms", "Maximum, ms | max-ms max"}
-	jobColumns     = []string{
-		"Quipu | server=quipu", "PostgreSQL | server=postgres", "Redis script | server=redis",
-		"Quipu, 3 nodes | server=cluster",
+
+	jobServers = []string{"Quipu | server=quipu", "PostgreSQL | server=postgres", "Redis script | server=redis"}
+	jobColumns = append(slices.Clone(jobServers), "Quipu, 3 nodes | server=cluster")
+	jobRows    = []string{
+		"Add | job=add",
+		"Add, Redis protocol | job=add-resp",
+		"Event | job=event",
+		"Consume | job=consume",
 	}
-	jobRows = []string{"Add | job=add", "Add, Redis protocol | job=add-resp", "Event | job=event", "Consume | job=consume"}
+	singleRows = append(slices.Clone(jobRows), "Consume, one busy quota | job=busy-quota")
+
+	incrServers    = []string{"Quipu | server=quipu tls=false", "Redis | server=redis tls=false"}
+	incrTLSServers = []string{"Quipu, TLS | server=quipu tls=true", "Redis, TLS | server=redis tls=true"}
+	incrRows       = []string{
+		"1 connection | load=1x1",
+		"50 connections | load=50x1",
+		"50 connections, pipelines of 16 | load=50x16",
+	}
+
+	otlpServers = []string{"Quipu | server=quipu", "Collector | server=collector"}
+	otlpRows    = []string{
+		"Delta sums | histogram=false temporality=delta",
+		"Cumulative sums | histogram=false temporality=cumulative",
+		"Delta histograms | histogram=true temporality=delta",
+		"Cumulative histograms | histogram=true temporality=cumulative",
+	}
 )
+
+// cpuColumns returns two columns for each server: its own CPU time, and that of its load generator.
+func cpuColumns(servers []string) (columns []string) {
+	for _, server := range servers {
+		_, selector, _ := strings.Cut(server, " | ")
+		columns = append(columns, server+" cpu-us/op", "Its clients | client-us/op "+selector)
+	}
+	return columns
+}
+
+// scenarioOf returns the name of the scenario whose results a table shows.
+func scenarioOf(tableName string) string {
+	scenario, _, _ := strings.Cut(tableName, "/")
+	return scenario
+}
 
 // render returns the table in Markdown.
 func (t table) render(results string) (string, error) {

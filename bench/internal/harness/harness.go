@@ -129,7 +129,11 @@ func selectScenarios(scenarios []Scenario) (selected []Scenario) {
 		w := tabwriter.NewWriter(os.Stderr, 0, 0, 2, ' ', 0)
 		fmt.Fprintln(w, "Usage: bench [flags] all | SCENARIO...\n\nScenarios:")
 		for _, s := range scenarios {
-			fmt.Fprintf(w, "  %s\t%s\n", s.Name, s.Summary)
+			summary := s.Summary
+			if s.TestOnly {
+				summary += " (not in all)"
+			}
+			fmt.Fprintf(w, "  %s\t%s\n", s.Name, summary)
 		}
 		fmt.Fprintln(w, "\nFlags:")
 		Check(w.Flush())
