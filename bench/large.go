@@ -9,26 +9,27 @@ import (
 	h "github.com/quipudb/quipu/bench/internal/harness"
 )
 
-// aged compares the rate of a new node with its rate after 8 million IDs. The second measurement is long enough to
+// aged compares the rate of a new node with its rate after millions of IDs. The second measurement is long enough to
 // include the checkpoints and compactions that the load causes.
 func aged(b *h.Build) {
-	define := func(name string, id func() string) {
-		b.Case(name, func() h.Metrics {
-			c := b.Start(h.Options{Flags: []string{longDeadline, "--memory-limit=1GiB"}})
+	define := func(idName string, id func() string, memory string, events int) {
+		b.Case("id="+idName+"/memory="+memory, func() h.Metrics {
+			c := b.Start(h.Options{Flags: []string{longDeadline, "--memory-limit", memory}})
 			defer c.Stop()
 			tenant := h.NewTenant("default", h.Events, 100)
 			defer tenant.Verify(c.Target)
 			load := h.Load{Clients: 8, Connect: h.Writes{Target: c.Target, Tenant: tenant, Batch: 1000, ID: id}.HTTP}
 			first := load.Until(h.Size(1_000_000))
-			load.Until(h.Size(8_000_000) - int(first.Ops))
+			load.Until(h.Size(events) - int(first.Ops))
 			metrics := c.Measure(lasting(30*time.Second, load))
 			metrics["first-ops/s"] = first.Rate()
 			metrics["peak-MiB"] = c.Nodes[0].PeakMiB()
 			return metrics
 		})
 	}
-	define("id=uuid7", h.UUIDv7)
-	define("id=uuid4", h.UUIDv4)
+	define("uuid7", h.UUIDv7, "1GiB", 8_000_000)
+	define("uuid4", h.UUIDv4, "1GiB", 8_000_000)
+	define("uuid4", h.UUIDv4, "128MiB", 30_000_000) // three times what the ledger's item filter holds
 }
 
 // idSoak sends 100 million request IDs. It fails if the node needs too much memory for them, or forgets a sample.

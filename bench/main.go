@@ -18,7 +18,7 @@ var scenarios = []h.Scenario{
 	{Name: "shared", Summary: "concurrent calls of the Go client, which share requests", Rounds: 3, Define: shared},
 	{Name: "month", Summary: "cost and reports of a month of events, compared with PostgreSQL", Rounds: 3, Define: month},
 	{Name: "incr", Summary: "INCR with and without TLS, compared with Redis", Rounds: 3, Define: incr},
-	{Name: "aged", Summary: "events after 8 million IDs", Rounds: 1, Define: aged},
+	{Name: "aged", Summary: "events after millions of IDs", Rounds: 1, Define: aged},
 	{Name: "failover", Summary: "stalls after a node is killed or hangs", Rounds: 3, Define: failover},
 	{Name: "overload", Summary: "goodput during and after a spike (root)", Rounds: 3, Isolated: true, Define: overload},
 	{Name: "cassandra", Summary: "Cassandra, compared with the embedded store", Rounds: 3, Define: cassandra},

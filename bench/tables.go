@@ -60,13 +60,17 @@ var tables = map[string]table{
 		},
 	},
 	"aged": {
-		corner: "Event IDs",
+		corner: "Event IDs, and memory limit",
 		columns: []string{
 			"First million, per second | first-ops/s",
-			"After 8 million, per second |",
+			"Afterward, per second |",
 			"Peak memory, MiB | peak-MiB",
 		},
-		rows: []string{"Ordered by time (UUIDv7) | id=uuid7", "Random (UUIDv4) | id=uuid4"},
+		rows: []string{
+			"8 million ordered (UUIDv7), 1 GiB | id=uuid7",
+			"8 million random (UUIDv4), 1 GiB | id=uuid4 memory=1GiB",
+			"30 million random, 128 MiB | memory=128MiB",
+		},
 	},
 	"failover": {
 		corner:  "Slowest write, ms",
