@@ -37,7 +37,7 @@ func TestMetricsGuide(t *testing.T) {
 	if out, err := exec.Command("go", "list", "-deps", repo.Path(t, "examples/batchjob")).CombinedOutput(); err != nil {
 		t.Fatalf("go list: %v\n%s", err, out)
 	}
-	testGuide(t, guide, "raft")
+	testGuide(t, guide, "STORE=raft")
 	_, config, _ := strings.Cut(readRepoFile(t, guide), "```yaml\n")
 	config, _, _ = strings.Cut(config, "```")
 	promtool(t, config, "check", "config", "/dev/stdin")

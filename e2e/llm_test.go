@@ -27,7 +27,7 @@ import (
 
 func TestLLMGuide(t *testing.T) {
 	t.Setenv("PYTHONPATH", pythonLibraryPath(t))
-	session := startGuideSession(t, "raft", `\d{4}-\d\d-\d\d`)
+	session := startGuideSession(t, "STORE=raft", `\d{4}-\d\d-\d\d`)
 	service := startLLMService(t, "service:app", session.httpAddr)
 	t.Setenv("SERVICE", service.addr)
 	for _, step := range readTour(t, "docs/guides/llm.md") {

@@ -14,5 +14,5 @@ func TestQuotaGuide(t *testing.T) {
 	if _, end := metering.Day.Period(time.Now(), time.UTC); time.Until(end) < waitTimeout {
 		time.Sleep(time.Until(end))
 	}
-	testGuide(t, "docs/guides/quotas.md", "raft", `\d{4}-\d\d-\d\dT[\d:]+Z`, `"resetInMs":\d+`)
+	testGuide(t, "docs/guides/quotas.md", "STORE=raft", `\d{4}-\d\d-\d\dT[\d:]+Z`, `"resetInMs":\d+`)
 }

@@ -19,12 +19,13 @@ import (
 // that each command prints the documented output. Only the long tier includes Cassandra, which the tour
 // starts twice.
 func TestReadmeTour(t *testing.T) {
-	stores := []string{"raft", "bigtable"}
+	// LB=none is what make up falls back to when it cannot install HAProxy.
+	settings := []string{"STORE=raft", "STORE=bigtable", "LB=none"}
 	if longTier {
-		stores = append(stores, "cassandra")
+		settings = append(settings, "STORE=cassandra")
 	}
-	for _, store := range stores {
-		t.Run(store, func(t *testing.T) { testGuide(t, "README.md", store) })
+	for _, setting := range settings {
+		t.Run(setting, func(t *testing.T) { testGuide(t, "README.md", setting) })
 	}
 }
 
@@ -62,8 +63,8 @@ func TestReadmeSnippets(t *testing.T) {
 // testGuide runs make up and then every command in the console blocks of a Markdown file, from the root of the
 // repository. Each command must print the documented output, except for text that matches one of the variable regular
 // expressions. A command continues on the next line after a backslash.
-func testGuide(t *testing.T, file, store string, variable ...string) {
-	session := startGuideSession(t, store, variable...)
+func testGuide(t *testing.T, file, setting string, variable ...string) {
+	session := startGuideSession(t, setting, variable...)
 	for _, step := range readTour(t, file) {
 		session.check(step)
 	}
@@ -77,7 +78,8 @@ type guideSession struct {
 	ignored  *regexp.Regexp
 }
 
-func startGuideSession(t *testing.T, store string, variable ...string) *guideSession {
+// startGuideSession runs make up with one setting, such as STORE=bigtable. The others have their defaults.
+func startGuideSession(t *testing.T, setting string, variable ...string) *guideSession {
 	const portsPerProtocol = 4 // the load balancer and three nodes
 	firstPort, err := freeport.Block(3 * portsPerProtocol)
 	if err != nil {
@@ -89,8 +91,8 @@ func startGuideSession(t *testing.T, store string, variable ...string) *guideSes
 	data := t.TempDir()
 	// Variables in MAKEFLAGS take precedence over a developer's .env file.
 	makeFlags := []string{
-		"--no-print-directory", "DATA=" + data, "STORE=" + store, "DETECT=membership", "LB=haproxy", "COUNTERS=3",
-		"HTTP_PORT=" + httpPort, "RESP_PORT=" + respPort, "PEER_PORT=" + peerPort,
+		"--no-print-directory", "DATA=" + data, "STORE=raft", "DETECT=membership", "LB=haproxy", "COUNTERS=3",
+		"HTTP_PORT=" + httpPort, "RESP_PORT=" + respPort, "PEER_PORT=" + peerPort, setting,
 	}
 	// With --no-raw, redis-cli prints replies as it does on a terminal.
 	adapt := strings.NewReplacer("8080", httpPort, "6380", respPort, "redis-cli", "redis-cli --no-raw",
@@ -143,5 +145,5 @@ func readTour(t *testing.T, file string) []tourStep {
 }
 
 func TestUsageGuide(t *testing.T) {
-	testGuide(t, "docs/guides/usage.md", "raft", `\d{4}-\d\d(-\d\d)?`)
+	testGuide(t, "docs/guides/usage.md", "STORE=raft", `\d{4}-\d\d(-\d\d)?`)
 }
