@@ -27,12 +27,17 @@ type Request struct {
 	Query url.Values
 	// ID, if not empty, is the Idempotency-Key header.
 	ID string
+	// Header has further headers, and may be nil.
+	Header http.Header
+	// MediaType, if not empty, is the format of a request to [Transport.Do] that does not use JSON. The body must
+	// be nil or a []byte, and a successful response must have this Content-Type too.
+	MediaType string
 	// MaxAge, if not nil, requests a stale read. If a server's data is older, the next server is tried.
 	MaxAge *time.Duration
 	// ResponseField, if not empty, is a JSON field that a successful response to [Transport.Do] must have. Without this
 	// check, the status 200 from another service would look like an applied write or an empty report.
 	ResponseField string
-	// Problem, if not nil, receives the JSON body of an unsuccessful response to [Transport.Do].
+	// Problem, if not nil, receives the body of each unsuccessful response to [Transport.Do].
 	Problem any
 }
 
@@ -81,7 +86,9 @@ type DecodeFunc func(payload []byte) error
 // into response, unless they are nil. The error is as for Entry.Err.
 func (t *Transport) Do(ctx context.Context, r Request, body, response any) (err error) {
 	e := &Entry{IsWrite: r.Method != http.MethodGet, ID: r.ID}
-	if body != nil {
+	if encoded, ok := body.([]byte); ok && r.MediaType != "" {
+		e.Body = encoded
+	} else if body != nil {
 		if e.Body, err = json.Marshal(body); err != nil {
 			return quipu.Invalid("request", "cannot be encoded: %v", err)
 		}
@@ -99,7 +106,7 @@ func (t *Transport) Do(ctx context.Context, r Request, body, response any) (err 
 	t.call(ctx, []*Entry{e}, func(ctx context.Context, server *server, _ []*Entry) reply {
 		reply, payload := t.send(ctx, server, target, &r, e.Body)
 		if reply.err != nil && r.Problem != nil {
-			_ = json.Unmarshal(payload, r.Problem) // reply.err describes any other body
+			_ = decodeResponse(payload, r.Problem) // reply.err describes any other body
 		}
 		reply.results = []json.RawMessage{payload}
 		return reply

@@ -2,12 +2,14 @@ package transport
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"crypto/rand"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"net"
 	"net/http"
 	"net/http/httptrace"
@@ -146,6 +148,8 @@ func (t *Transport) send(ctx context.Context, s *server, target string, r *Reque
 	reply := reply{status: resp.StatusCode, repeated: resp.Header.Get("Quipu-Retried") != ""}
 	if resp.StatusCode != http.StatusOK {
 		reply.err, reply.retryAfter = statusError(resp.StatusCode, payload), seconds(resp.Header, "Retry-After")
+	} else if !strings.HasPrefix(resp.Header.Get("Content-Type"), r.MediaType) {
+		reply.err = foreignError(resp.StatusCode, payload)
 	}
 	return reply, payload
 }
@@ -179,7 +183,7 @@ func (t *Transport) roundTrip(
 	if err != nil {
 		return nil, quipu.Invalid("request", "cannot be created: %v", err)
 	}
-	t.setHeaders(req, r.ID)
+	t.setHeaders(req, r)
 	// Stop net/http from silently retrying a request that has an Idempotency-Key, which would hide that
 	// the first attempt may have been applied. It retries only if it can recreate the body.
 	req.GetBody = nil
@@ -200,13 +204,15 @@ func (t *Transport) roundTrip(
 	return nil, notSent(fmt.Errorf("%w at %s: %w", ErrNoServer, server, err))
 }
 
-func (t *Transport) setHeaders(req *http.Request, id string) {
+func (t *Transport) setHeaders(req *http.Request, r *Request) {
+	maps.Copy(req.Header, r.Header)
 	if t.authorization != nil {
 		req.Header.Set("Authorization", *t.authorization)
 	}
 	if req.ContentLength > 0 {
-		req.Header.Set("Content-Type", "application/json")
+		req.Header.Set("Content-Type", cmp.Or(r.MediaType, "application/json"))
 	}
+	id := r.ID
 	if strings.HasPrefix(id, `"`) {
 		id = `"` + id + `"` // the server removes one pair of quotes
 	}
