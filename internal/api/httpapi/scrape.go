@@ -17,6 +17,7 @@ import (
 	"github.com/quipudb/quipu/internal/api/httpconn"
 	"github.com/quipudb/quipu/internal/auth"
 	"github.com/quipudb/quipu/internal/limit"
+	"github.com/quipudb/quipu/internal/metering"
 	"github.com/quipudb/quipu/internal/metering/scrape"
 	"github.com/quipudb/quipu/internal/store"
 )
@@ -53,7 +54,8 @@ func (a scrapeAPI) routes() []route {
 	return []route{{
 		method: "GET", path: tenantPath + "/metrics", id: "scrapeTenant", tag: "metrics", rule: auth.TenantRead,
 		summary: "Get a tenant's counters and set sizes in the Prometheus text format. The values are never stale.",
-		handler: withGzip(a.handleScrape), query: []queryParameter{prefixParam, maxIdleParam}, mediaType: "text/plain",
+		handler: withGzip(a.handleScrape), mediaType: "text/plain",
+		query: []queryParameter{prefixParam, labelParam, maxIdleParam},
 	}}
 }
 
@@ -90,6 +92,10 @@ func (a scrapeAPI) parseScrape(r *http.Request) (scrape.Request, error) {
 		Markers: a.markers, ReadTimeout: a.deadline, Reserve: httpconn.AccountOf(r).Reserve,
 	}
 	if err := quipu.ValidateTenant(req.Tenant); err != nil {
+		return req, err
+	}
+	var err error
+	if req.Labels, err = metering.ParseLabelFilter(q[labelParam.name]); err != nil {
 		return req, err
 	}
 	if q.Has(maxIdleParam.name) {

@@ -48,6 +48,7 @@ func TestScrapeParameters(t *testing.T) {
 	for query, field := range map[string]string{
 		"consistency=stale": "consistency", "max_idle=": "max_idle", "max_idle=0s": "max_idle", "max_idle=-1h": "max_idle",
 		"max_idle=60": "max_idle", "max_idle=100d": "max_idle", "limit=1": "limit",
+		"label=job": "label", "label=le=1": "label",
 	} {
 		status, body, _ := s.do("read-t", "GET", "/v1/tenants/t/metrics?"+query, "", "Accept-Encoding", "gzip")
 		if status != 400 || !strings.Contains(body, `"field":"`+field+`"`) {

@@ -96,13 +96,7 @@ var usageQuery = []queryParameter{
 		schema:      asSubject(stringOf()),
 		description: "Count only the events of this subject.",
 	},
-	{
-		name:        "label",
-		description: "Count only the series with this label, as NAME=VALUE. Several values of one name are alternatives.",
-		schema: &huma.Schema{
-			Type: huma.TypeArray, Items: matching("^(label:)?" + labelNamePattern + "="), MaxItems: new(limit.UsageLabels),
-		},
-	},
+	labelParam,
 	{
 		name:        "by",
 		schema:      labelList,
@@ -128,6 +122,14 @@ var usageQuery = []queryParameter{
 		name:        "format",
 		schema:      stringOf("json", "csv"),
 		description: "Format of the response (default json).",
+	},
+}
+
+var labelParam = queryParameter{
+	name:        "label",
+	description: "Select only the series with this label, as NAME=VALUE. Several values of one name are alternatives.",
+	schema: &huma.Schema{
+		Type: huma.TypeArray, Items: matching("^(label:)?" + labelNamePattern + "="), MaxItems: new(limit.UsageLabels),
 	},
 }
 

@@ -21,6 +21,8 @@ type Request struct {
 	Tenant string
 	// Prefix selects the names that start with it.
 	Prefix string
+	// Labels selects series by the labels that they have in the output. It cannot select buckets.
+	Labels metering.LabelFilter
 	// MaxIdle, if positive, hides the series that have not been written for at least this long. It must be less than
 	// 100 days.
 	MaxIdle time.Duration
@@ -62,6 +64,9 @@ const (
 // acknowledged before the call. The series of one histogram are from a single point in time, but other series may
 // be from different points.
 func Read(ctx context.Context, r store.Reader, req Request) (*Snapshot, error) {
+	if req.Labels[boundLabel] != nil {
+		return nil, quipu.Invalid("label", "cannot select by %s, because a histogram needs all its buckets", boundLabel)
+	}
 	if req.ReadTimeout > 0 {
 		r = timeoutReader{r, req.ReadTimeout}
 	}
@@ -86,7 +91,7 @@ func Read(ctx context.Context, r store.Reader, req Request) (*Snapshot, error) {
 	var lastName string
 	err = metering.Scan(ctx, r, store.ListRequest{Tenant: req.Tenant, Prefix: req.Prefix}, func(e *store.ListEntry) error {
 		lastName = e.Name
-		s.add(e, idle.before)
+		s.add(e, req.Labels, idle.before)
 		if baseBytes+s.bytes*garbageFactor > memory.bytes {
 			return memory.grow(withOverhead(s.bytes))
 		}
@@ -124,7 +129,7 @@ func expectedBytes(ctx context.Context, r store.Reader, req *Request) (int, erro
 	}
 	s := newSnapshot()
 	for i := range page.Entries {
-		s.add(&page.Entries[i], 0 /* idleBefore */)
+		s.add(&page.Entries[i], req.Labels, 0 /* idleBefore */)
 	}
 	return s.bytes / sampleNames * req.ExpectedNames, nil
 }

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/quipudb/quipu/clients/go/quipu"
+	"github.com/quipudb/quipu/internal/metering"
 	"github.com/quipudb/quipu/internal/pool"
 	"github.com/quipudb/quipu/internal/store"
 	"github.com/quipudb/quipu/internal/testutil/memstore"
@@ -110,6 +111,18 @@ func (f *fixture) expect(req Request, want ...string) {
 	if got := f.scrape(req); strings.TrimSuffix(got, "\n") != strings.Join(want, "\n") {
 		f.t.Errorf("got:\n%swant:\n%s", got, strings.Join(want, "\n"))
 	}
+}
+
+func TestLabelFilter(t *testing.T) {
+	f := newFixture(t)
+	f.add(`a_total{job="x",node="1"} 1`, `a_total{job="x",node="2"} 2`, `a_total{job="x"} 3`, `a_total{node="1"} 4`,
+		`h_bucket{le="+Inf",node="1"} 5`, `h_count{node="1"} 5`, `h_bucket{le="+Inf",node="2"} 6`, "a/b 7")
+	f.expect(Request{Labels: metering.LabelFilter{"job": {"x"}, "node": {"2", ""}}},
+		"# TYPE a_total counter", `a_total{job="x",node="2"} 2`, `a_total{job="x"} 3`)
+	f.expect(Request{Prefix: "h", Labels: metering.LabelFilter{"node": {"1"}}},
+		"# TYPE h histogram", `h_bucket{le="+Inf",node="1"} 5`, `h_count{node="1"} 5`)
+	f.expect(Request{Labels: metering.LabelFilter{"name": {"a/b"}}},
+		"# TYPE quipu_counter untyped", `quipu_counter{name="a/b"} 7`)
 }
 
 // TestFailedRead fails each read of a scrape in turn.

@@ -10,6 +10,7 @@ import (
 	"github.com/prometheus/common/model"
 
 	"github.com/quipudb/quipu/clients/go/quipu"
+	"github.com/quipudb/quipu/internal/metering"
 	"github.com/quipudb/quipu/internal/store"
 )
 
@@ -53,20 +54,26 @@ func isExposable(metric string) bool {
 	return model.LegacyValidation.IsValidMetricName(metric)
 }
 
-// add adds a listed name, unless it is a hash or its revision is below idleBefore. It always adds
-// the parts of a histogram.
-func (s *Snapshot) add(e *store.ListEntry, idleBefore uint64) {
+// add adds a listed counter or set that filter selects. It skips one whose revision is below
+// idleBefore, unless that is part of a histogram.
+func (s *Snapshot) add(e *store.ListEntry, filter metering.LabelFilter, idleBefore uint64) {
 	if e.Type == store.TypeHash {
 		return
 	}
 	x := &sample{series: e.Name, value: e.Value, revision: e.Revision, isSet: e.Type == store.TypeSet}
 	metric, labels, ok := quipu.ParseSeries(e.Name)
-	if !ok || !isExposable(metric) {
+	hasOwnName := ok && isExposable(metric)
+	if !hasOwnName {
 		if metric = counterMetric; x.isSet {
 			metric = setMetric
 		}
-		x.series = string(quipu.AppendLabels([]byte(metric), []quipu.Label{{Name: "name", Value: e.Name}}))
-	} else if !x.isSet {
+		labels = []quipu.Label{{Name: "name", Value: e.Name}}
+		x.series = string(quipu.AppendLabels([]byte(metric), labels))
+	}
+	if !filter.Matches(labels) {
+		return
+	}
+	if hasOwnName && !x.isSet {
 		s.addToHistogram(x, metric, labels)
 	}
 	if x.part == noPart && x.revision < idleBefore {

@@ -208,7 +208,7 @@ func checkNames(t *testing.T, input string) {
 		if value, err := quipu.ParseDecimal(line[len(e.Name)+1:]); err == nil {
 			e.Type, e.Value = store.TypeCounter, value
 		}
-		s.add(&e, 0)
+		s.add(&e, nil, 0)
 		want[e.Name] = e.Value.Float64()
 	}
 	var text strings.Builder

@@ -22,7 +22,7 @@ import (
 const (
 	bySubject   = "subject"
 	byAllLabels = "*"
-	labelPrefix = "label:"
+	labelPrefix = metering.LabelPrefix
 )
 
 // total is the step of a report that has one period, which is its range. It is longer than every other step.
@@ -41,8 +41,8 @@ type Query struct {
 	step     metering.Step
 	from, to bound
 
-	subject string              // if not empty, only this subject's events count
-	filters map[string][]string // by label name, the values of the series that count
+	subject string // if not empty, only this subject's events count
+	filters metering.LabelFilter
 
 	// Series that differ only in labels that are not kept are combined.
 	labels               []string
@@ -141,24 +141,15 @@ func (q *Query) parseBy(params url.Values) error {
 	return nil
 }
 
-func (q *Query) parseFilters(params url.Values) error {
-	if n := len(params["label"]); n > limit.UsageLabels {
-		return quipu.Invalid("label", "appears %d times: the limit is %d", n, limit.UsageLabels)
-	}
-	q.filters = make(map[string][]string)
+func (q *Query) parseFilters(params url.Values) (err error) {
 	for _, filter := range params["label"] {
-		name, value, ok := strings.Cut(filter, "=")
-		if name == bySubject { // it would match no event
+		if name, _, _ := strings.Cut(filter, "="); name == bySubject { // it would match no event
 			return quipu.Invalid("label",
 				"cannot select a subject: use the parameter subject, or label:subject for an attribute of that name")
 		}
-		if name = strings.TrimPrefix(name, labelPrefix); !ok || !quipu.IsLabelName(name) {
-			return quipu.Invalid("label", "must be a label name, an equals sign and a value, such as plan=pro, not %.64q",
-				filter)
-		}
-		q.filters[name] = append(q.filters[name], value)
 	}
-	return nil
+	q.filters, err = metering.ParseLabelFilter(params["label"])
+	return err
 }
 
 func (q *Query) parsePage(params url.Values) error {
@@ -251,14 +242,8 @@ func (q *Query) ignoresLabels() bool {
 // excludes the series.
 func (q *Query) rowLabels(seriesLabels string) (kept string, ok bool) {
 	labels := parseLabels(seriesLabels)
-	for name, values := range q.filters {
-		value := ""
-		if i := slices.IndexFunc(labels, func(l quipu.Label) bool { return l.Name == name }); i >= 0 {
-			value = labels[i].Value
-		}
-		if !slices.Contains(values, value) {
-			return "", false
-		}
+	if !q.filters.Matches(labels) {
+		return "", false
 	}
 	labels = slices.DeleteFunc(labels, func(l quipu.Label) bool {
 		return !q.allLabels && !slices.Contains(q.labels, l.Name)
