@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"net/http"
 	"slices"
+	"strconv"
 	"strings"
 	"testing"
 	"time"
@@ -156,7 +157,7 @@ func testDashboardServices(t *testing.T) {
 	// The name of this series is too long, so it goes to the overflow series.
 	currentOTel.export(s, now, httpPoint{service: "dup", route: strings.Repeat("/", 600), status: "500", count: 3})
 	followService(b, "dup")
-	b.wait(`/counts 11 .3 failed.*removed the routes and hosts from 3 /.test(text('#warnings'))`, "true")
+	b.wait(`/counts 11 .3 failed.*removed the routes and nodes from 3 /.test(text('#warnings'))`, "true")
 
 	// The sum of these durations overflows.
 	micrometerBridged.export(s, now,
@@ -164,6 +165,65 @@ func testDashboardServices(t *testing.T) {
 		httpPoint{service: "bridge", status: "500", count: 1, sum: 9e18})
 	b.click("#all-services")
 	b.wait(`rows('#services').find(row => row[0] === 'bridge')?.slice(1, 5).join('|')`, "12|1|8.33%|–")
+}
+
+// exportPrometheus sends a delta point for each line, which has a metric, its value and its labels, as in
+// "http_requests_total 5 code=200". A duration's value is the number of requests, which took 20 ms each.
+func exportPrometheus(s *server, at time.Time, service string, lines ...string) {
+	s.t.Helper()
+	var metrics []jsonObject
+	for _, line := range lines {
+		fields, labels := strings.Fields(line), make(map[string]string)
+		for _, label := range fields[2:] {
+			name, value, _ := strings.Cut(label, "=")
+			labels[name] = value
+		}
+		n, _ := strconv.ParseFloat(fields[1], 64)
+		point := jsonObject{"timeUnixNano": fmt.Sprint(at.UnixNano()), "attributes": otlpAttributes(labels)}
+		const delta = 1
+		data := jsonObject{"aggregationTemporality": delta, "dataPoints": []jsonObject{point}}
+		if strings.HasSuffix(fields[0], "_total") {
+			point["asDouble"], data["isMonotonic"] = n, true
+			metrics = append(metrics, jsonObject{"name": fields[0], "sum": data})
+		} else {
+			point["count"], point["sum"] = fields[1], n/50
+			metrics = append(metrics, jsonObject{"name": fields[0], "histogram": data})
+		}
+	}
+	postOTLP(s.t, s, toJSON(jsonObject{"resourceMetrics": []jsonObject{{
+		"resource":     jsonObject{"attributes": otlpAttributes(map[string]string{"service.name": service})},
+		"scopeMetrics": []jsonObject{{"metrics": metrics}},
+	}}}))
+}
+
+func testDashboardPrometheusServices(t *testing.T) {
+	s, b := startWithTab(t, "#services?tenant=default", "")
+	const counter, histogram = "http_requests_total ", "http_request_duration_seconds "
+	now := time.Now()
+	exportPrometheus(s, now, "counter", counter+"3 status=2xx route=/a", counter+"1 status=5xx route=/a")
+	waitForRows(b, "#services", "counter|4|1|25%|–")
+
+	exportPrometheus(s, now, "histogram", histogram+"4 status_code=200 path=/a", histogram+"1 status_code=502 path=/a")
+	exportPrometheus(s, now, "both",
+		counter+"90 code=200 handler=/a instance=web1", counter+"10 code=500 handler=/a instance=web2",
+		histogram+"90 code=200 handler=/a instance=web1", histogram+"9 code=500 handler=/a instance=web2")
+	// This service added its counter an hour ago, and its histogram had a status only until then.
+	exportPrometheus(s, now.Add(-time.Hour), "changed", histogram+"50 code=200 handler=/a")
+	exportPrometheus(s, now, "changed", counter+"45 code=200 handler=/a", counter+"5 code=503 handler=/a",
+		histogram+"50 handler=/a")
+	waitForRows(b, "#services",
+		"counter|4|1|25%|–", "histogram|5|1|20%|20 ms", "both|100|10|10%|20 ms", "changed|100|5|5%|20 ms")
+	b.wait(`[text('#services .failing'), all('#services .uncertain, #warnings p').length]`, `["25%|20%|10%|10%",0]`)
+
+	followService(b, "counter")
+	waitForRows(b, "#routes", "/a|2xx|3|–", "/a|5xx|1|–")
+	followService(b, "histogram")
+	waitForRows(b, "#routes", "/a|200|4|20 ms", "/a|502|1|20 ms")
+	followService(b, "both")
+	waitForRows(b, "#routes", "/a|200|90|20 ms", "/a|500|10|20 ms")
+	waitForRows(b, "#hosts", "web1|90|0|0%|20 ms", "web2|10|10|100%|20 ms")
+	b.run(`location.hash = '#services?tenant=default&service=changed'`)
+	waitForRows(b, "#routes", "/a|(any)|–|20 ms", "/a|200|95|20 ms", "/a|503|5|–")
 }
 
 func testDashboardServiceHistory(t *testing.T) {

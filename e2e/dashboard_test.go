@@ -29,6 +29,7 @@ func TestDashboard(t *testing.T) {
 		"raft cluster":    testDashboardRaft,
 		"table store":     testDashboardTableStore,
 		"counters":        testDashboardCounters,
+		"prometheus":      testDashboardPrometheusServices,
 		"hostile names":   testDashboardHostileNames,
 		"sign-in":         testDashboardSignIn,
 		"lost connection": testDashboardLostConnection,

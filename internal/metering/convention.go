@@ -14,8 +14,8 @@ const JobLabel = "job"
 // otherError replaces the type of an error. It is OpenTelemetry's fallback value for error.type.
 const otherError = "_OTHER"
 
-// Convention describes the labels of a request metric: a histogram of the durations of the
-// requests that a server has answered. See https://opentelemetry.io/docs/specs/semconv/.
+// Convention describes the labels of a request metric: a counter of the requests that a server has
+// answered, or a histogram of their durations. See https://opentelemetry.io/docs/specs/semconv/.
 //
 // A service's requests and errors follow from a few of those labels, which have few values. Overflow
 // series and minute rollups keep only these, so their number does not depend on what visitors send.
@@ -24,7 +24,7 @@ const otherError = "_OTHER"
 type Convention struct {
 	statusLabels []string
 	isStatus     func(value string) bool
-	errorLabel   string
+	errorLabel   string // may be empty
 }
 
 // Some libraries combine the name of one OpenTelemetry convention with the unit or the status
@@ -45,9 +45,18 @@ var (
 		isStatus:     isHTTPStatus,
 		errorLabel:   "exception",
 	}
+	prometheus = &Convention{
+		statusLabels: []string{"code", "status", "status_code"},
+		isStatus:     isHTTPStatus,
+	}
 )
 
+// requestCounter is the only request metric that is not a histogram.
+const requestCounter = "http_requests_total"
+
+// conventions holds the histograms.
 var conventions = map[string]*Convention{
+	"http_request_duration_seconds":             prometheus,
 	"http_server_request_duration_seconds":      otelHTTP,
 	"http_server_request_duration_milliseconds": otelHTTP,
 	"http_server_duration_seconds":              otelHTTP,
@@ -63,6 +72,9 @@ var conventions = map[string]*Convention{
 // ConventionOf returns the convention of a request metric's count or sum, such as
 // "http_server_request_duration_seconds_count". For any other metric, it returns nil.
 func ConventionOf(metric string) *Convention {
+	if metric == requestCounter {
+		return prometheus
+	}
 	for _, suffix := range []string{"_count", "_sum"} {
 		if histogram, ok := strings.CutSuffix(metric, suffix); ok {
 			return conventions[histogram]
@@ -73,7 +85,11 @@ func ConventionOf(metric string) *Convention {
 
 // Labels returns the names of the labels that Reduce can keep.
 func (c *Convention) Labels() []string {
-	return slices.Concat([]string{JobLabel}, c.statusLabels, []string{c.errorLabel})
+	labels := append([]string{JobLabel}, c.statusLabels...)
+	if c.errorLabel != "" {
+		labels = append(labels, c.errorLabel)
+	}
+	return labels
 }
 
 // Reduce returns the job, the valid status codes, and the error label with one fixed value.
@@ -104,7 +120,11 @@ func (c *Convention) ReduceValue(l quipu.Label) string {
 // isError reports whether an error label names an error. Micrometer sets it for every request.
 func isError(value string) bool { return value != "" && !strings.EqualFold(value, "none") }
 
+// isHTTPStatus accepts a code, or a class of codes such as 5xx.
 func isHTTPStatus(value string) bool {
+	if class, ok := strings.CutSuffix(value, "xx"); ok {
+		value = class + "00"
+	}
 	code, err := strconv.Atoi(value)
 	return err == nil && len(value) == 3 && code >= 100
 }

@@ -14,6 +14,7 @@ import (
 func TestConventions(t *testing.T) {
 	var groups []struct {
 		Metrics []string
+		Counter string
 		Cases   []struct{ Labels, Reduced map[string]string } // Reduced is nil if nothing changes
 	}
 	data, err := os.ReadFile("testdata/conventions.json")
@@ -28,13 +29,9 @@ func TestConventions(t *testing.T) {
 		for _, metric := range g.Metrics {
 			delete(untested, metric)
 			for _, c := range g.Cases {
-				series := seriesOf(metric+"_count", c.Labels)
-				want := series
-				if c.Reduced != nil {
-					want = seriesOf(metric+"_count", c.Reduced)
-				}
-				if got := MinuteSeries(series); got != want {
-					t.Errorf("MinuteSeries(%s) = %s, want %s", series, got, want)
+				checkMinuteSeries(t, metric+"_count", c.Labels, c.Reduced)
+				if g.Counter != "" {
+					checkMinuteSeries(t, g.Counter, c.Labels, c.Reduced)
 				}
 			}
 			if ConventionOf(metric) != nil || ConventionOf(metric+"_bucket") != nil {
@@ -44,6 +41,18 @@ func TestConventions(t *testing.T) {
 	}
 	if len(untested) > 0 {
 		t.Errorf("there are no cases for %v", untested)
+	}
+}
+
+func checkMinuteSeries(t *testing.T, metric string, labels, reduced map[string]string) {
+	t.Helper()
+	series := seriesOf(metric, labels)
+	want := series
+	if reduced != nil {
+		want = seriesOf(metric, reduced)
+	}
+	if got := MinuteSeries(series); got != want {
+		t.Errorf("MinuteSeries(%s) = %s, want %s", series, got, want)
 	}
 }
 

@@ -9,6 +9,7 @@ import (
 	"math"
 	"math/bits"
 	"strconv"
+	"strings"
 	"time"
 
 	"github.com/prometheus/otlptranslator"
@@ -292,6 +293,9 @@ func (c *converter) completeMetric(m *metric, data pmetric.Metric, scope identit
 		return false
 	case kind == "":
 		c.report.add(Ignored, pointCount(data), m.otelName, nil)
+		if strings.HasSuffix(m.otelName, "_total") {
+			c.report.warn(UntypedCounter, pointCount(data), m.otelName)
+		}
 		return false
 	case m.isSum:
 		translated.Type = otlptranslator.MetricTypeMonotonicCounter
@@ -307,7 +311,9 @@ func (c *converter) completeMetric(m *metric, data pmetric.Metric, scope identit
 		return false
 	}
 	m.identity = scope.text(data.Name()).text(data.Unit()).text(kind).number(uint64(temporality)).digest()
-	if !m.isSum {
+	if m.isSum {
+		m.convention = metering.ConventionOf(m.name)
+	} else {
 		m.convention = metering.ConventionOf(m.name + countSuffix)
 	}
 	if m.convention != nil && pointCount(data) > 0 {

@@ -54,7 +54,7 @@ func (p *point) seriesName(s *sample, d destination) string {
 
 // outputsAt returns the outputs of p that have a series at a destination.
 func (p *point) outputsAt(d destination) []sample {
-	if d != ownSeries && p.metric.convention != nil {
+	if d != ownSeries && p.metric.convention != nil && p.hasBuckets() {
 		return p.outputs[:firstBucketSample]
 	}
 	return p.outputs

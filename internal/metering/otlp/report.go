@@ -98,6 +98,7 @@ const (
 	Overflow
 	SeveralScopes
 	ClockSkew
+	UntypedCounter
 	warningCount
 )
 
@@ -164,6 +165,11 @@ var warnings = [warningCount]reason{
 		"the point's time is minutes from the present, so the totals include its requests, but the current rates miss them",
 		"check the sender's clock, and the queue of any Collector",
 	},
+	UntypedCounter: {
+		"untyped_counter",
+		"the metric is named like a counter, but arrived as a gauge, so it was ignored",
+		"expose it with the type counter, and scrape it without federation; if it is a gauge, drop or rename it",
+	},
 }
 
 // String returns a short name, such as "falling".
@@ -192,6 +198,14 @@ func (r *Report) add(o Outcome, n int, metric string, cause error) {
 	r.Points[o] += int64(n)
 }
 
+// warn records a warning for n points of the named metric.
+func (r *Report) warn(w Warning, n int, metric string) {
+	if n > 0 && r.Warnings[w] == 0 {
+		r.addExample(&warnings[w], metric, nil)
+	}
+	r.Warnings[w] += int64(n)
+}
+
 func (r *Report) addExample(why *reason, metric string, cause error) {
 	e := example{fmt.Sprintf("%.128s", metric), why.explanation}
 	if cause != nil {
@@ -207,10 +221,7 @@ func (r *Report) addPoint(p *point) {
 	r.add(p.outcome, p.parts, p.metric.otelName, nil)
 	for w, warned := range p.warnings {
 		if warned && !p.outcome.IsRejection() {
-			if r.Warnings[w] == 0 {
-				r.addExample(&warnings[w], p.metric.otelName, nil)
-			}
-			r.Warnings[w] += int64(p.parts)
+			r.warn(Warning(w), p.parts, p.metric.otelName)
 		}
 	}
 }

@@ -91,6 +91,36 @@ func TestAddressesAreOmitted(t *testing.T) {
 		`http_client_bytes_total{server_address="b"}`, "1")
 }
 
+func TestRequestCounter(t *testing.T) {
+	f := newFixture(t, noSeries)
+	count := func(n float64, attributes attrs) testPoint {
+		p := testPoint{name: "http_requests_total", resource: attrs{"service.name": "web"}, attrs: attributes, start: epoch}
+		return p.at(epoch, n)
+	}
+	f.export(Accepted, count(90, attrs{"code": "200", "handler": "/a"}))
+	f.export(Accepted, count(3, attrs{"code": "500", "handler": "/a"}), count(7, attrs{"code": "500", "handler": "/b"}))
+	f.check(`http_requests_total{code="200",handler="/a",job="web"}`, "90",
+		`http_requests_total{code="500",job="web",`+overflowed, "10")
+	want := map[string]int64{
+		`http_requests_total{code="200",job="web"}`: 90, `http_requests_total{code="500",job="web"}`: 10,
+	}
+	if got := f.minutes(); !maps.Equal(got, want) {
+		t.Errorf("the minutes are %v, want %v", got, want)
+	}
+}
+
+func TestUntypedCounter(t *testing.T) {
+	f := newFixture(t, defaults)
+	var log bytes.Buffer
+	f.receiver.cfg.Logger = slog.New(slog.NewTextHandler(&log, nil))
+	asGauge := func(_ pmetric.ScopeMetrics, m pmetric.Metric) { m.SetEmptyGauge().DataPoints().AppendEmpty() }
+	report := f.export(Ignored,
+		testPoint{name: "system.memory.total", edit: asGauge}, testPoint{name: "http_requests_total", edit: asGauge})
+	if n := report.Warnings[UntypedCounter]; n != 1 || !strings.Contains(log.String(), "metric=http_requests_total") {
+		t.Errorf("got %d warnings, and the log %q", n, &log)
+	}
+}
+
 func TestOverflowKeepsServiceAndStatus(t *testing.T) {
 	f := newFixture(t, noSeries)
 	var log bytes.Buffer

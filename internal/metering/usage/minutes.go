@@ -19,8 +19,8 @@ import (
 func (q *Query) checkMinutes() error {
 	convention := metering.ConventionOf(q.metric)
 	if convention == nil || q.kind == store.TypeSet {
-		return quipu.Invalid("step", "must be hour or longer: minutes are kept only for the _count "+
-			"and _sum of request metrics, such as http_server_request_duration_seconds_count")
+		return quipu.Invalid("step", "must be hour or longer: minutes are kept only for the counts "+
+			"and sums of request metrics, such as http_server_request_duration_seconds_count")
 	}
 	kept := convention.Labels()
 	notKept := func(field, name string) error {

@@ -23,8 +23,8 @@ const GRPC_NAMES = new Map(GRPC_CODES.map(name => [foldSpelling(name), name]));
 // The protocols. parseStatus returns the usual form of a status, or undefined if it is not valid.
 const HTTP = {
   id: 'http',
-  parseStatus: text => /^[1-9]\d\d$/.test(text) ? text : undefined,
-  isOK: status => Number(status) < 400,
+  parseStatus: text => /^[1-9](\d\d|xx)$/.test(text) ? text : undefined,
+  isOK: status => /^[1-3]/.test(status),
   isError: status => status.startsWith('5'),
   formatRoute: (method, route) => [method, route || '(no route)'].filter(Boolean).join(' '),
 };
@@ -48,6 +48,11 @@ const MICROMETER = {
   statuses: ['status'], error: 'exception',
   methods: ['method'], routes: ['uri'],
 };
+const PROMETHEUS = {
+  name: 'http_request_duration_seconds', counter: 'http_requests_total', protocol: HTTP,
+  statuses: ['code', 'status', 'status_code'],
+  methods: ['method'], routes: ['handler', 'route', 'path'],
+};
 const RPC = {
   name: 'rpc.server.call.duration', protocol: GRPC,
   statuses: ['rpc_status_code', 'rpc_response_status_code', 'rpc_grpc_status_code'], error: 'error_type',
@@ -57,8 +62,11 @@ const OLDER_RPC = {...RPC, name: 'rpc.server.duration'};
 
 /**
  * The conventions, in order of preference. name is the sender's name for the histogram, and metric is Quipu's. unitMs is
- * the unit of its sum. statuses, error, methods and routes are label names. In a list of them,
+ * the unit of its sum. statuses, error (optional), methods and routes are label names. In a list of them,
  * the first that has a value applies. The server has the same metrics in metering/convention.go.
+ *
+ * counter (optional) is a metric that counts the same requests as the histogram. If a service sends both, the histogram
+ * supplies only the latency, because it often has no status.
  */
 export const CONVENTIONS = [
   {...OTEL, metric: 'http_server_request_duration_seconds', unitMs: 1000n},
@@ -67,6 +75,7 @@ export const CONVENTIONS = [
   {...OLDER_OTEL, metric: 'http_server_duration_seconds', unitMs: 1000n},
   {...MICROMETER, metric: 'http_server_requests_milliseconds', unitMs: 1n},
   {...MICROMETER, metric: 'http_server_requests_seconds', unitMs: 1000n},
+  {...PROMETHEUS, metric: 'http_request_duration_seconds', unitMs: 1000n},
   {...RPC, metric: 'rpc_server_call_duration_seconds', unitMs: 1000n},
   {...RPC, metric: 'rpc_server_call_duration_milliseconds', unitMs: 1n},
   {...OLDER_RPC, metric: 'rpc_server_duration_milliseconds', unitMs: 1n},
@@ -86,6 +95,9 @@ export function serviceLabel(id) {
   return (printable(job) || '(no service name)') + (protocolID === GRPC.id ? ' (gRPC)' : '');
 }
 
+/** Returns the names of the labels that outcomeOf needs. */
+export const outcomeLabels = ({statuses, error}) => error ? [...statuses, error] : statuses;
+
 /** Returns the route of a series with its method, such as "GET /cart" or "shop.Cart/Add". */
 export function routeOf({protocol, methods, routes}, labels) {
   if (labels.otel_metric_overflow) return '(over the series limit)';
@@ -99,7 +111,7 @@ export function routeOf({protocol, methods, routes}, labels) {
  */
 export function outcomeOf({protocol, statuses, error}, labels) {
   const status = statuses.map(name => protocol.parseStatus(labels[name] ?? '')).find(Boolean);
-  const type = labels[error] ?? 'none'; // Micrometer always sets the label
+  const type = (error && labels[error]) ?? 'none'; // Micrometer always sets the label
   const hasError = type.toLowerCase() !== 'none';
   if (!status) return hasError ? {status: type, outcome: 'error'} : {status: '', outcome: 'unknown'};
   if (protocol.isError(status)) return {status, outcome: 'error'};
@@ -139,11 +151,14 @@ export function total(tallies) {
 export const groups = (items, keyOf) => [...Map.groupBy(items, keyOf).values()];
 
 // A reading is what one convention says about one service in one period: a tally with
-// {service, job, convention, start, end}. The following functions take the readings of one service.
+// {service, job, convention, start, end, fromCounter}. fromCounter is true if its requests are those of
+// convention.counter. The following functions take the readings of one service.
 
 export const byPreference = (a, b) => CONVENTIONS.indexOf(a.convention) - CONVENTIONS.indexOf(b.convention);
 
-export const conventionNames = readings => [...new Set(readings.map(reading => reading.convention.name))];
+export function conventionNames(readings) {
+  return [...new Set(readings.map(({convention, fromCounter}) => fromCounter ? convention.counter : convention.name))];
+}
 
 /** Returns an array of readings for each period, in order of time and then of preference. */
 function byPeriod(readings) {

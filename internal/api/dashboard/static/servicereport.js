@@ -4,14 +4,14 @@ import {Chart} from './chart.js';
 import {conventionNames, groups, serviceLabel, total} from './conventions.js';
 import {$, element, linkCell, setChildren, setText} from './dom.js';
 import {
-  approximate, formatCompact, formatLatency, formatPercent, formatRate, formatValue, plural, printable,
+  NONE, approximate, formatCompact, formatLatency, formatPercent, formatRate, formatValue, plural, printable,
 } from './format.js';
 import {CHART_MINUTES, MINUTE_MS, RATE_MINUTES, isFailing, minuteOf, totalRate} from './minutes.js';
 import {STEPS, dateOf, periodsOf} from './periods.js';
 import {isUncertain, warningsOf} from './servicewarnings.js';
 import {SortableTable} from './sortable.js';
 
-const MAX_TABLE_NAMES = 200; // of routes, and of hosts
+const MAX_TABLE_NAMES = 200; // of routes, and of nodes
 const OUTCOME_CLASSES = {success: '', error: 'bad', unknown: 'warning'};
 
 const shareOf = (tally, field) => tally.requests ? Number(tally[field]) / Number(tally.requests) : null;
@@ -75,8 +75,8 @@ export class ServiceReport {
     this.#services.setRows(services.map(own => serviceRow(own, hrefOf(own.id))));
     $('route-list').hidden = !breakdown.length;
     this.#routes.setRows(busiest(breakdown, 'route').flatMap(routeRows));
-    $('host-list').hidden = !breakdown.some(tally => tally.host);
-    this.#hosts.setRows(busiest(breakdown, 'host').map(hostRow));
+    $('host-list').hidden = !breakdown.some(tally => tally.node);
+    this.#hosts.setRows(busiest(breakdown, 'node').map(nodeRow));
 
     if (byMinute) {
       this.#drawCharts('minute', totalsByMinute(report, services.flatMap(({current}) => current.minutes)));
@@ -156,11 +156,11 @@ function describeDuplicates(readings) {
   return requests ? [`Counted once, although several metrics report them: ${formatValue(requests)} of the requests`] : [];
 }
 
-/** Groups tallies by the field "route" or "host". It returns [{label, tallies}], busiest first, and merges the remainder. */
+/** Groups tallies by the field "route" or "node". It returns [{label, tallies}], busiest first, and merges the remainder. */
 function busiest(breakdown, field) {
   const all = [...Map.groupBy(breakdown, tally => tally[field])]
     .map(([name, tallies]) => ({label: printable(name) || `(no ${field})`, tallies, requests: total(tallies).requests}))
-    .filter(group => group.requests)
+    .filter(group => group.requests || total(group.tallies).timed)
     .sort((a, b) => Number(b.requests - a.requests));
   const rest = all.splice(MAX_TABLE_NAMES);
   if (rest.length) all.push({label: `(${plural(rest.length, `other ${field}`)})`, tallies: rest.flatMap(group => group.tallies)});
@@ -188,6 +188,9 @@ function routeRows({label, tallies}) {
   return groups(sorted, ({status, outcome}) => `${outcome} ${status}`).map(group => {
     const {status, outcome} = group[0];
     const tally = total(group);
+    if (!tally.requests) { // the histogram has other labels than the counter
+      return [textCell(label), textCell(printable(status) || '(any)'), {text: NONE, sortKey: null}, latencyCell(tally)];
+    }
     return [
       textCell(label),
       {...textCell(printable(status) || '(no status)'), className: OUTCOME_CLASSES[outcome]},
@@ -197,7 +200,7 @@ function routeRows({label, tallies}) {
   });
 }
 
-const hostRow = ({label, tallies}) => [textCell(label), ...tallyCells(total(tallies))];
+const nodeRow = ({label, tallies}) => [textCell(label), ...tallyCells(total(tallies))];
 
 function tallyCells(tally) {
   const errors = {...countCell(tally.errors), className: tally.errors ? '' : 'muted'};

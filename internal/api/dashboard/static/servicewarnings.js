@@ -40,7 +40,7 @@ function describeUnknown(label, readings) {
 
 function describeOverflow(label, readings) {
   const end = readings.at(-1).end.slice(0, 16).replace('T', ' ');
-  return `A series limit removed the routes and hosts from ${formatValue(total(readings).overflowed)} ` +
+  return `A series limit removed the routes and nodes from ${formatValue(total(readings).overflowed)} ` +
     `of the requests of ${label}, all before ${end}. They still count. ` +
     'The limit is Quipu’s or the SDK’s: see “A tenant has too many series” in the recovery guide.';
 }

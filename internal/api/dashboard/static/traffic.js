@@ -2,7 +2,8 @@
 
 import {APIError, get, list, tenantPath} from './api.js';
 import {
-  CONVENTIONS, agree, chooseReadings, findTransitions, groups, outcomeOf, routeOf, serviceID, tallyOf, total,
+  CONVENTIONS, agree, chooseReadings, findTransitions, groups, outcomeLabels, outcomeOf, routeOf, serviceID, tallyOf,
+  total,
 } from './conventions.js';
 import {formatInteger, parseValue} from './format.js';
 import {CHART_MINUTES, MINUTE_MS, currentState, minuteOf} from './minutes.js';
@@ -29,11 +30,11 @@ export class Traffic {
     traffic.#path = `${tenantPath(tenant)}/usage`;
     traffic.#signal = signal;
     const names = new Set();
-    for (const prefix of ['http_server_', 'rpc_server_']) {
+    for (const prefix of ['http_request', 'http_server_', 'rpc_server_']) {
       const {entries} = await list(`${traffic.#path}/names`, 'names', {prefix, limit: MAX_NAMES}, signal);
       for (const {name} of entries) names.add(name);
     }
-    traffic.conventions = CONVENTIONS.filter(({metric}) => names.has(`${metric}_count`));
+    traffic.conventions = CONVENTIONS.filter(({metric, counter}) => names.has(`${metric}_count`) || names.has(counter));
     traffic.#clock = await get(`${tenantPath(tenant)}/time-zone`, {}, signal);
     return traffic;
   }
@@ -59,21 +60,22 @@ export class Traffic {
     return {services, step, from, to, now, timeZone, shortened};
   }
 
-  /** Divides the history of one service into tallies with {route, status, outcome, host}. */
+  /** Divides the history of one service into tallies with {route, status, outcome, node}. */
   async breakdown(history) {
     const tallies = [];
-    for (const {job, convention, start, end, hasDurations} of mergeReadings(history)) {
-      const {methods, routes, statuses, error} = convention;
-      const by = [...methods, ...routes, ...statuses, error, 'host_name', 'otel_metric_overflow'].join();
-      const query = {step: 'total', from: start, to: end, label: `job=${job}`, by};
-      const counts = await this.#counts(convention, query);
-      const sums = hasDurations ? await this.#sums(convention, query) : [];
-      for (const {labels, requests, errors, unknown, ms} of [...counts, ...sums]) {
+    for (const {job, convention, start, end, hasDurations, fromCounter} of mergeReadings(history)) {
+      const {methods, routes, metric, counter} = convention;
+      const by = [...methods, ...routes, ...outcomeLabels(convention), 'instance', 'host_name', 'otel_metric_overflow'];
+      const query = {step: 'total', from: start, to: end, label: `job=${job}`, by: by.join()};
+      const observed = await this.#counts(convention, `${metric}_count`, query);
+      const counts = fromCounter ? await this.#counts(convention, counter, query) : observed;
+      const durations = hasDurations ? [...observed.map(timedRow), ...await this.#sums(convention, query)] : [];
+      for (const {labels, ...tally} of [...counts, ...durations]) {
         tallies.push({
+          ...tally,
           route: routeOf(convention, labels),
-          host: labels.host_name ?? '',
+          node: labels.instance ?? labels.host_name ?? '',
           ...outcomeOf(convention, labels),
-          requests, errors, unknown, ms, timed: hasDurations ? requests : 0n,
         });
       }
     }
@@ -138,23 +140,25 @@ export class Traffic {
   async #read(conventions, range) {
     const readings = [];
     for (const convention of conventions) {
-      const by = ['job', ...convention.statuses, convention.error];
+      const by = ['job', ...outcomeLabels(convention)];
       if (range.step !== 'minute') by.push('otel_metric_overflow');
-      const counts = await this.#counts(convention, {...range, by: by.join()});
-      const sums = counts.length ? await this.#sums(convention, {...range, by: 'job'}) : [];
-      for (const rows of groups([...counts, ...sums], row => `${row.start} ${row.labels.job ?? ''}`)) {
+      const query = {...range, by: by.join()};
+      const observed = await this.#counts(convention, `${convention.metric}_count`, query);
+      const sums = observed.length ? await this.#sums(convention, {...range, by: 'job'}) : [];
+      const counted = convention.counter ? await this.#counts(convention, convention.counter, query) : [];
+      const all = [...observed, ...sums, ...counted.map(row => ({...row, fromCounter: true}))];
+      for (const rows of groups(all, row => `${row.start} ${row.labels.job ?? ''}`)) {
         const {start, end, labels: {job = ''}} = rows[0];
         const service = serviceID(convention.protocol.id, job);
-        const tally = total(rows);
-        if (tally.ms) tally.timed = tally.requests; // a histogram need not have a sum
+        const tally = combine(total(rows.filter(row => row.fromCounter)), total(rows.filter(row => !row.fromCounter)));
         if (tally.requests) readings.push({service, job, convention, start, end, ...tally});
       }
     }
     return readings;
   }
 
-  async #counts(convention, query) {
-    const rows = await this.#rows(`${convention.metric}_count`, query);
+  async #counts(convention, metric, query) {
+    const rows = await this.#rows(metric, query);
     return rows.map(row => ({...row, ...tallyOf(convention, row.labels, parseValue(row.value))}));
   }
 
@@ -176,14 +180,26 @@ export class Traffic {
   }
 }
 
-/** Merges successive readings that one query can cover. It returns [{job, convention, start, end, hasDurations}]. */
+/** Returns the tally of a period, with fromCounter, from the tallies of a convention's counter and histogram. */
+function combine(counter, histogram) {
+  const fromCounter = counter.requests > 0n;
+  const timed = histogram.ms ? histogram.requests : 0n; // a histogram need not have a sum
+  return {...fromCounter ? counter : histogram, timed, ms: histogram.ms, fromCounter};
+}
+
+const timedRow = ({labels, requests}) => ({labels, timed: requests});
+
+/** Merges successive readings that one query can cover. The result has their fields and hasDurations, but no tally. */
 function mergeReadings(readings) {
   const spans = [];
-  for (const {job, convention, start, end, timed} of readings) {
+  for (const {job, convention, start, end, timed, fromCounter} of readings) {
     const last = spans.at(-1);
     const hasDurations = timed > 0n;
-    if (last?.convention === convention && last.hasDurations === hasDurations) last.end = end;
-    else spans.push({job, convention, start, end, hasDurations});
+    if (last?.convention === convention && last.hasDurations === hasDurations && last.fromCounter === fromCounter) {
+      last.end = end;
+    } else {
+      spans.push({job, convention, start, end, hasDurations, fromCounter});
+    }
   }
   return spans;
 }

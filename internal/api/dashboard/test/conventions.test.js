@@ -12,6 +12,7 @@ const shared = JSON.parse(readFileSync(new URL('../../../metering/testdata/conve
 
 test('the page and the server know the same metrics', () => {
   assert.deepEqual(CONVENTIONS.map(({metric}) => metric).sort(), shared.flatMap(({metrics}) => metrics).sort());
+  assert.deepEqual(CONVENTIONS.flatMap(({counter}) => counter ?? []), shared.flatMap(({counter}) => counter ?? []));
 });
 
 for (const {metrics, cases} of shared) {
