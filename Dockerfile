@@ -4,6 +4,7 @@ FROM --platform=${BUILDPLATFORM:-linux} golang:1.26 AS build
 WORKDIR /src
 COPY go.mod go.sum ./
 COPY clients/go/go.mod clients/go/
+COPY clients/go/persist/go.mod clients/go/persist/
 RUN go mod download
 COPY . .
 ARG TARGETARCH

@@ -26,12 +26,13 @@ TAGS := disable_grpc_modules,disable_pgv,grpcnotrace
 export CGO_ENABLED := 0
 export GOFLAGS := $(shell go env GOFLAGS 2>/dev/null) -tags=$(TAGS) -trimpath -gcflags=all=-dwarf=false -vet=off
 
-# The Go client is its own module, so ./... omits it. From this module, its packages can be named only by import path.
+# The Go client and package persist are modules of their own, so ./... omits them. From this module, their
+# packages can be named only by import path.
 CLIENT := github.com/quipudb/quipu/clients/go
 ALL_PACKAGES := ./... $(CLIENT)/...
 
 # Packages whose short tests run under the race detector in CI. The long tier adds the others.
-RACE_PACKAGES := $(CLIENT)/... ./internal/testutil/clienttest \
+RACE_PACKAGES := $(CLIENT)/... ./internal/testutil/clienttest ./internal/testutil/persisttest \
 	./internal/api/respapi ./internal/auth ./internal/background ./internal/limit/... ./internal/network/... \
 	./internal/node/... ./internal/pool ./internal/raftstore ./internal/raftstore/pipeline \
 	./internal/reload ./internal/tablestore/ring

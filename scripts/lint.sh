@@ -6,7 +6,7 @@ cd "$(dirname "$0")/.."
 # The default cache is shared between checkouts, and its results refer to files by absolute path.
 # Lint would then fail after another checkout has been deleted.
 export GOLANGCI_LINT_CACHE=$PWD/.run/lint-cache
-for module in . clients/go; do
+for module in . clients/go clients/go/persist; do
 	(
 		cd "$module"
 		go run github.com/golangci/golangci-lint/v2/cmd/golangci-lint@v2.12.2 run ./...

@@ -89,9 +89,19 @@ func TestBinaryLinksNoTestCode(t *testing.T) {
 // TestClientDependencies checks what the Go client, with its tests, brings into an application's module.
 func TestClientDependencies(t *testing.T) {
 	allowed := []string{clientModule, "github.com/cenkalti/backoff", "github.com/cockroachdb/apd"}
-	for _, pkg := range goList(t, "-deps", "-test", clientModule+"/...") {
+	packages := goList(t, "-deps", "-test", clientModule+"/client", clientModule+"/quipu", clientModule+"/transport")
+	for _, pkg := range packages {
 		if !pkg.Standard && !slices.ContainsFunc(allowed, func(root string) bool { return isWithin(pkg.ImportPath, root) }) {
 			t.Errorf("the Go client depends on %s", pkg.ImportPath)
+		}
+	}
+}
+
+// TestPersistDependencies checks that package persist links neither gRPC nor the server into an application.
+func TestPersistDependencies(t *testing.T) {
+	for _, pkg := range goList(t, "-deps", clientModule+"/persist") {
+		if isWithin(pkg.ImportPath, "google.golang.org/grpc") || isWithin(pkg.ImportPath, module+"/internal") {
+			t.Errorf("package persist depends on %s", pkg.ImportPath)
 		}
 	}
 }

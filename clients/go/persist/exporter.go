@@ -1,0 +1,329 @@
+package persist
+
+import (
+	"cmp"
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"log/slog"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+	dto "github.com/prometheus/client_model/go"
+
+	"github.com/quipudb/quipu/clients/go/client"
+	"github.com/quipudb/quipu/clients/go/quipu"
+)
+
+const (
+	defaultInterval     = 5 * time.Second
+	defaultCloseTimeout = 10 * time.Second
+	// refreshInterval is how often unchanged series are exported too. Quipu forgets a stream that is
+	// silent for hours, and would then not count its next increments.
+	refreshInterval = time.Minute
+	// maxScrapeWait is how long a scrape waits for Quipu.
+	maxScrapeWait = time.Second
+	// maxNameBytes limits Config.Service and Config.Node, which are part of each series' name in Quipu.
+	maxNameBytes = 128
+)
+
+// Config configures an [Exporter]. Client, Service and Dir are required.
+type Config struct {
+	// Client supplies Quipu's addresses, the tenant, the token and the TLS settings. A token needs the write permission.
+	Client *client.Client
+	// Service becomes the label "job" in Quipu. It has at most 128 bytes.
+	Service string
+	// Node, if not empty, becomes the label "instance" in Quipu, and makes [Exporter.Gather] continue from the totals
+	// of earlier runs. It must stay the same across restarts, and differ between replicas. It has at most 128 bytes.
+	Node string
+	// Dir is the directory for the memory-mapped files. It is created if necessary. It should be on a local disk that
+	// outlives the process. Several processes may share it.
+	Dir string
+	// Registry holds the metrics (default [prometheus.DefaultRegisterer]).
+	Registry *prometheus.Registry
+	// Interval is the time between exports (default 5s, at most 1m). Each one runs all collectors of the registry.
+	Interval time.Duration
+	// CloseTimeout limits [Exporter.Close] (default 10s).
+	CloseTimeout time.Duration
+	// Logger receives warnings, at most one per minute for each kind of failure (default [slog.Default]).
+	Logger *slog.Logger
+}
+
+func (c *Config) validate() error {
+	var errs []error
+	invalid := func(field, format string, args ...any) { errs = append(errs, quipu.Invalid(field, format, args...)) }
+	if c.Client == nil {
+		invalid("Client", "is nil: create one with client.New")
+	} else if tenant := c.Client.Tenant(); quipu.IsReserved(tenant) || tenant != strings.TrimSpace(tenant) {
+		invalid("Client", "has the tenant %q: it must not start with an underscore, or start or end with a space", tenant)
+	}
+	checkName := func(field, name string) {
+		if len(name) > maxNameBytes {
+			invalid(field, "has %d bytes: the limit is %d", len(name), maxNameBytes)
+		} else if name != "" {
+			errs = append(errs, quipu.ValidateText(field, name))
+		}
+	}
+	checkName("Service", c.Service)
+	checkName("Node", c.Node)
+	if c.Service == "" {
+		invalid("Service", "is empty: set it to the name that all replicas share")
+	}
+	if c.Dir == "" {
+		invalid("Dir", "is empty: set it to a directory that outlives the process")
+	}
+	if c.Interval < 0 || c.Interval > refreshInterval {
+		invalid("Interval", "is %v: it must be between 0 and %v", c.Interval, refreshInterval)
+	}
+	if c.CloseTimeout < 0 {
+		invalid("CloseTimeout", "is %v: it must not be negative", c.CloseTimeout)
+	}
+	return errors.Join(errs...)
+}
+
+// Exporter keeps the counters and histograms of a registry in a file, and exports them to Quipu. It is the
+// [prometheus.Gatherer] to serve on /metrics. It is safe for concurrent use.
+type Exporter struct {
+	config   Config
+	identity identity
+	store    *store
+	status   *status
+
+	gatherMu    sync.Mutex                  // is held across a Gather of the registry and its mirror
+	restoration atomic.Pointer[restoration] // nil until the node is restored
+
+	wake      chan struct{} // asks exportLoop for a round
+	roundMu   sync.Mutex
+	nextRound chan struct{} // is closed at the end of the next round to begin; guarded by roundMu
+	refreshed time.Time     // of the last export of all series; owned by exportLoop
+
+	stop    context.CancelFunc
+	stopped <-chan struct{}
+	loops   sync.WaitGroup
+	close   func() error
+}
+
+var _ prometheus.Gatherer = (*Exporter)(nil)
+
+// Start moves the registry's persistent metrics into a new file, and starts to export in the background. It does not
+// wait for Quipu. Call it once per registry, and call [Exporter.Close] before the process exits.
+//
+// Start fails only if the configuration is wrong. An invalid field causes an error that matches [quipu.ErrInvalid].
+// Failures of the disk or of Quipu are retried, and appear in the log and in the metric quipu_persist_errors_total.
+func Start(config Config) (*Exporter, error) {
+	if err := config.validate(); err != nil {
+		return nil, fmt.Errorf("persist: %w", err)
+	}
+	config.Interval = cmp.Or(config.Interval, defaultInterval)
+	config.CloseTimeout = cmp.Or(config.CloseTimeout, defaultCloseTimeout)
+	var err error
+	if config.Dir, err = filepath.Abs(config.Dir); err != nil { // the process may change its directory
+		return nil, fmt.Errorf("persist: %w", err)
+	}
+	e := &Exporter{
+		config: config,
+		identity: identity{
+			Version: formatVersion, Tenant: config.Client.Tenant(),
+			Service: config.Service, Node: config.Node, Instance: rand.Text(),
+		},
+		status:    newStatus(cmp.Or(config.Logger, slog.Default())),
+		wake:      make(chan struct{}, 1),
+		nextRound: make(chan struct{}),
+	}
+	registerer := prometheus.DefaultRegisterer
+	if config.Registry != nil {
+		registerer = config.Registry
+	}
+	if e.store, err = storeOf(registerer); err != nil {
+		return nil, err
+	}
+	if err := e.store.open(config.Dir, e.identity); err != nil {
+		return nil, err
+	}
+	registerer.MustRegister(e.status.errors, e.status.rejected, e.status.exported)
+	e.maintain()
+
+	ctx, stop := context.WithCancel(context.Background())
+	e.stop, e.stopped, e.close = stop, ctx.Done(), sync.OnceValue(e.shutDown)
+	e.loops.Go(func() { e.gatherLoop(ctx) })
+	e.loops.Go(func() { e.exportLoop(ctx) })
+	return e, nil
+}
+
+// Close exports the remaining counts, and stops the background work. Call it after the last count, for example when
+// the HTTP server has shut down. It takes no context, because a service's context has usually ended by then.
+//
+// If Close returns an error, Quipu may lack some counts. They stay in the file, and the next process that uses the
+// directory exports them. Further calls return the same result.
+func (e *Exporter) Close() error { return e.close() }
+
+// shutDown leaves the file in place even after a successful export. If main is panicking, other
+// goroutines still count, and the next process finds those counts.
+func (e *Exporter) shutDown() error {
+	defer e.store.close()
+	e.stop()
+	ctx, cancel := context.WithTimeout(context.Background(), e.config.CloseTimeout)
+	defer cancel()
+	gathered := make(chan struct{})
+	go func() { // a collector can hang, and has no context
+		defer close(gathered)
+		e.loops.Wait()
+		e.saveRegistry()
+	}()
+	var errs []error
+	select {
+	case <-gathered:
+	case <-time.After(e.config.CloseTimeout / 2):
+		errs = append(errs, errors.New("a collector of the registry did not finish"))
+	}
+	_, err := e.exportOwn(ctx, false /* all */)
+	if err == nil {
+		err = e.takeOver(ctx)
+	}
+	if err = errors.Join(append(errs, err)...); err != nil {
+		return fmt.Errorf("persist: close: %w", err)
+	}
+	return nil
+}
+
+// gatherLoop is separate from exportLoop, so that the file stays current while Quipu is slow.
+func (e *Exporter) gatherLoop(ctx context.Context) {
+	ticker := time.NewTicker(e.config.Interval)
+	defer ticker.Stop()
+	for {
+		e.saveRegistry()
+		e.requestRound()
+		select {
+		case <-ticker.C:
+		case <-ctx.Done():
+			return
+		}
+		e.maintain()
+	}
+}
+
+func (e *Exporter) maintain() {
+	unsaved, damage := e.store.maintain()
+	e.status.report(fileFailure, unsaved)
+	e.status.report(damageFailure, damage)
+}
+
+// saveRegistry brings the store up to date with the metrics that a Factory did not make.
+func (e *Exporter) saveRegistry() {
+	_, err := e.gather()
+	e.status.report(skipFailure, err)
+}
+
+// gather is like the registry's Gather, and mirrors its result.
+func (e *Exporter) gather() ([]*dto.MetricFamily, error) {
+	e.gatherMu.Lock()
+	defer e.gatherMu.Unlock()
+	families, err := e.store.registry.Gather() // returns all that it can, even with an error
+	e.status.report(skipFailure, e.store.mirror(families))
+	return families, err
+}
+
+// requestRound returns a channel that is closed once Quipu has the store's current values, or an attempt has failed.
+func (e *Exporter) requestRound() <-chan struct{} {
+	e.roundMu.Lock()
+	defer e.roundMu.Unlock()
+	select {
+	case e.wake <- struct{}{}:
+	default:
+	}
+	return e.nextRound
+}
+
+func (e *Exporter) exportLoop(ctx context.Context) {
+	e.shrinkDeadFiles()
+	for {
+		select {
+		case <-e.wake:
+		case <-time.After(2 * e.config.Interval): // a collector hangs
+		case <-ctx.Done():
+			return
+		}
+		e.roundMu.Lock()
+		done := e.nextRound
+		e.nextRound = make(chan struct{})
+		e.roundMu.Unlock()
+		if f, err := e.round(ctx); ctx.Err() == nil {
+			e.status.report(f, err)
+		}
+		close(done)
+	}
+}
+
+// round exports the store and the files of dead processes, and then restores the node if that is still necessary.
+func (e *Exporter) round(ctx context.Context) (failure, error) {
+	refresh := time.Since(e.refreshed) >= refreshInterval
+	points, err := e.exportOwn(ctx, refresh)
+	if err != nil {
+		return exportFailure, err
+	}
+	if refresh {
+		e.refreshed = time.Now()
+	}
+	if err := e.takeOver(ctx); err != nil {
+		return exportFailure, err
+	}
+	if e.config.Node != "" && e.restoration.Load() == nil {
+		return restoreFailure, e.restore(ctx, points)
+	}
+	return failure{}, nil
+}
+
+// exportOwn exports the series of this process that have changed, or all of them. It returns a point
+// for each series, with the values that Quipu now has.
+func (e *Exporter) exportOwn(ctx context.Context, all bool) ([]point, error) {
+	points, now := e.store.snapshot()
+	pending := points
+	if !all {
+		pending = slices.DeleteFunc(slices.Clone(points), func(p point) bool {
+			return p.series.block.Load().hasAcknowledged(p.values)
+		})
+	}
+	if err := e.export(ctx, e.identity, pending, now); err != nil {
+		return nil, err
+	}
+	e.status.exported.Set(float64(now.UnixMilli()) / 1000)
+	return points, nil
+}
+
+// Gather implements [prometheus.Gatherer]. Without Config.Node, it returns what the registry does.
+//
+// With Config.Node, counters, histograms and summaries continue from the node's earlier runs, and have no creation
+// times. They are omitted until those totals have been read from Quipu. Gather waits up to a second for Quipu to
+// acknowledge the values that it returns. Native histograms and metrics without a creation time, such as const
+// metrics, keep their own values.
+func (e *Exporter) Gather() ([]*dto.MetricFamily, error) {
+	if e.config.Node == "" {
+		return e.store.registry.Gather()
+	}
+	budget := maxScrapeWait
+	if e.restoration.Load() == nil {
+		budget -= e.awaitRound(budget)
+	}
+	view := newView(e.store, e.restoration.Load())
+	families, err := e.gather()
+	families = view.apply(families)
+	e.awaitRound(budget)
+	return families, err
+}
+
+// awaitRound returns how long it has waited.
+func (e *Exporter) awaitRound(timeout time.Duration) time.Duration {
+	start := time.Now()
+	select {
+	case <-e.requestRound():
+	case <-time.After(timeout):
+	case <-e.stopped:
+	}
+	return time.Since(start)
+}

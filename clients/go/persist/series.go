@@ -1,0 +1,223 @@
+package persist
+
+import (
+	"encoding/binary"
+	"hash/fnv"
+	"math"
+	"runtime"
+	"sync/atomic"
+
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	"github.com/quipudb/quipu/clients/go/quipu"
+)
+
+type kind string
+
+const (
+	counterKind   kind = "counter"
+	histogramKind kind = "histogram"
+	summaryKind   kind = "summary" // only its count and sum
+)
+
+// description is the part of a series that never changes. Files hold it as JSON.
+type description struct {
+	Kind kind
+	// Name and Labels are those of Quipu's series, without job and instance. See names.go.
+	Name   string
+	Labels []quipu.Label `json:",omitempty"`
+	// Bounds holds the upper bounds of a histogram's buckets, without +Inf.
+	Bounds []float64 `json:",omitempty"`
+	// Start is the start time of the series' OTLP stream, in Unix nanoseconds.
+	Start int64
+}
+
+// key identifies the series among those of its node.
+func (d *description) key() string { return string(quipu.AppendLabels([]byte(d.Name), d.Labels)) }
+
+// words returns the length of the series' block.
+func (d *description) words() int { return firstCountWord + len(d.Bounds) + 1 }
+
+// series holds what this process has counted in one counter, histogram or summary. Its values never fall, except
+// for a sum of negative observations.
+type series struct {
+	description
+	// block is replaced under store.mu when the series moves into or out of the file.
+	block atomic.Pointer[block]
+	// created is nil unless a Factory made the series. Its address identifies the series in the result of a Gather.
+	created *timestamppb.Timestamp
+	// restorable is true if /metrics should continue the series from its total.
+	restorable bool
+
+	last     values   // the result of the last read; guarded by store.mu
+	original original // only for a series that a Factory did not make; guarded by Exporter.gatherMu
+}
+
+// block holds the values of a series, in memory or in a file.
+type block struct {
+	words []atomic.Uint64
+	file  *file // nil in memory; the words stay mapped only while the file is reachable
+}
+
+// The words of a block.
+const (
+	ackWord        = iota // the hash of the values that Quipu last acknowledged
+	sumWord               // values.sum, as IEEE 754 bits
+	firstCountWord        // each of values.counts, multiplied by countFactor
+)
+
+// A checksum cannot protect a count, because the process may die between updating the two. Counts therefore use an AN
+// code (https://en.wikipedia.org/wiki/AN_codes): a word holds the count times a large odd number, modulo 2^64. That
+// adds no work to an increment. A damaged word decodes to an arbitrary number, which is almost always implausible.
+const (
+	countFactor  = 0xbf58476d1ce4e5b9
+	countInverse = 0x96de1b173f119089 // countFactor * countInverse = 1, modulo 2^64
+	// maxGrowth is the smallest implausible increase of a count between two reads.
+	maxGrowth = 1 << 53
+	// maxCountedAdd keeps a counter's count far from maxGrowth. Larger amounts go to its sum.
+	maxCountedAdd = 1 << 20
+)
+
+// values is the content of a block. It is immutable.
+type values struct {
+	// For a counter, the value is sum plus the only count. Whole amounts go to the count, because that is faster.
+	sum float64
+	// counts holds the number of observations in each bucket alone. The last bucket is +Inf.
+	counts []uint64
+}
+
+// addValue adds to a counter. v must not be negative.
+func (s *series) addValue(v float64) {
+	if n := int64(v); v < maxCountedAdd && float64(n) == v {
+		s.addCount(0, uint64(n))
+	} else {
+		s.addSum(v)
+	}
+}
+
+func (s *series) addCount(bucket int, n uint64) {
+	b := s.block.Load()
+	b.addCount(bucket, n)
+	s.followMove(b)
+}
+
+func (b *block) addCount(bucket int, n uint64) { b.words[firstCountWord+bucket].Add(n * countFactor) }
+
+func (s *series) addSum(v float64) {
+	b := s.block.Load()
+	for word := &b.words[sumWord]; ; {
+		old := word.Load()
+		if word.CompareAndSwap(old, math.Float64bits(math.Float64frombits(old)+v)) {
+			break
+		}
+	}
+	s.followMove(b)
+}
+
+// followMove must follow each addition to b. Additions take no lock, so the series may have moved to the file
+// just before. Using b here also keeps its file mapped during the addition.
+func (s *series) followMove(b *block) {
+	if b.file == nil {
+		s.drain(b)
+	}
+}
+
+// drain moves the values of a block in memory to the current block, if that is another. It is safe for concurrent use.
+func (s *series) drain(former *block) {
+	if s.block.Load() == former {
+		return
+	}
+	s.addSum(math.Float64frombits(former.words[sumWord].Swap(0)))
+	for i := range former.words[firstCountWord:] {
+		s.addCount(i, former.words[firstCountWord+i].Swap(0)*countInverse)
+	}
+}
+
+func (s *series) addValues(v values) {
+	s.addSum(v.sum)
+	for i, n := range v.counts {
+		s.addCount(i, n)
+	}
+}
+
+// acknowledge records that Quipu has received v.
+func (s *series) acknowledge(v values) {
+	b := s.block.Load()
+	b.words[ackWord].Store(v.hash())
+	runtime.KeepAlive(b)
+}
+
+// hasAcknowledged reports whether v is the last values that Quipu has received.
+func (b *block) hasAcknowledged(v values) bool {
+	defer runtime.KeepAlive(b)
+	return b.words[ackWord].Load() == v.hash()
+}
+
+func newBlock(d *description) *block { return &block{words: make([]atomic.Uint64, d.words())} }
+
+// load returns the values of b. During an observation, they may have its count and lack its amount.
+func (b *block) load() values {
+	v := values{counts: make([]uint64, len(b.words)-firstCountWord)}
+	for i := range v.counts {
+		v.counts[i] = b.words[firstCountWord+i].Load() * countInverse
+	}
+	v.sum = math.Float64frombits(b.words[sumWord].Load())
+	return v
+}
+
+// holds reports whether b has the values v. Unlike load, it does not allocate.
+func (b *block) holds(v values) bool {
+	for i, n := range v.counts {
+		if b.words[firstCountWord+i].Load() != n*countFactor {
+			return false
+		}
+	}
+	return b.words[sumWord].Load() == math.Float64bits(v.sum)
+}
+
+func zeroValues(d *description) values { return values{counts: make([]uint64, len(d.Bounds)+1)} }
+
+// canFollow reports whether a series of kind k can get from earlier to v. Otherwise, its block is damaged.
+func (v values) canFollow(earlier values, k kind) bool {
+	for i, n := range v.counts {
+		if n-earlier.counts[i] >= maxGrowth { // a fall wraps around
+			return false
+		}
+	}
+	fell := k == counterKind && v.sum < earlier.sum
+	return !fell
+}
+
+func (v values) hash() uint64 {
+	data := binary.LittleEndian.AppendUint64(make([]byte, 0, 256), math.Float64bits(v.sum))
+	for _, n := range v.counts {
+		data = binary.LittleEndian.AppendUint64(data, n)
+	}
+	h := fnv.New64a()
+	h.Write(data)
+	return h.Sum64()
+}
+
+// sample is a value in the form that Prometheus uses.
+type sample struct {
+	sum float64 // of a counter, its value
+	// cumulative holds the number of observations up to each bound, and then the number of all observations.
+	// For a counter, that is 0.
+	cumulative []uint64
+}
+
+func (s sample) count() uint64 { return s.cumulative[len(s.cumulative)-1] }
+
+func (v values) sample(k kind) sample {
+	s := sample{sum: v.sum, cumulative: make([]uint64, len(v.counts))}
+	if k == counterKind {
+		s.sum += float64(v.counts[0])
+		return s
+	}
+	var total uint64
+	for i, n := range v.counts {
+		total += n
+		s.cumulative[i] = total
+	}
+	return s
+}

@@ -1,0 +1,77 @@
+package persist
+
+import (
+	"log/slog"
+	"sync"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+)
+
+// statusPrefix starts the names of this package's own metrics. They are not exported.
+const statusPrefix = "quipu_persist_"
+
+// failure is a kind of error that the service outlives.
+type failure struct{ reason, message string }
+
+var (
+	exportFailure    = failure{"export", "cannot export metrics to Quipu; will retry"}
+	rejectionFailure = failure{"rejected", "Quipu rejected some metrics"}
+	restoreFailure   = failure{"restore", "cannot restore metrics from Quipu"}
+	fileFailure      = failure{"file", "cannot use a metrics file; a crash may lose recent counts"}
+	damageFailure    = failure{"damage", "a metrics file was damaged; recent counts may be lost"}
+	skipFailure      = failure{"skipped", "some metrics are not exported to Quipu"}
+
+	failures = []failure{exportFailure, rejectionFailure, restoreFailure, fileFailure, damageFailure, skipFailure}
+)
+
+// logInterval limits the messages for each failure.
+const logInterval = time.Minute
+
+// status shows the state of an Exporter in its log and its metrics. It is safe for concurrent use.
+type status struct {
+	logger   *slog.Logger
+	errors   *prometheus.CounterVec
+	rejected prometheus.Counter
+	exported prometheus.Gauge
+
+	mu     sync.Mutex
+	logged map[failure]time.Time
+}
+
+func newStatus(logger *slog.Logger) *status {
+	s := &status{
+		logger: logger,
+		logged: make(map[failure]time.Time),
+		errors: prometheus.NewCounterVec(prometheus.CounterOpts{
+			Name: statusPrefix + "errors_total", Help: "Failures to keep metrics. The log has the details.",
+		}, []string{"reason"}),
+		rejected: prometheus.NewCounter(prometheus.CounterOpts{
+			Name: statusPrefix + "rejected_points_total", Help: "Points that Quipu received, but did not count.",
+		}),
+		exported: prometheus.NewGauge(prometheus.GaugeOpts{
+			Name: statusPrefix + "last_export_timestamp_seconds", Help: "The time up to which Quipu has this process's counts.",
+		}),
+	}
+	for _, f := range failures {
+		s.errors.WithLabelValues(f.reason)
+	}
+	return s
+}
+
+// report counts and logs err, unless it is nil.
+func (s *status) report(f failure, err error) {
+	if err == nil {
+		return
+	}
+	s.errors.WithLabelValues(f.reason).Inc()
+	s.mu.Lock()
+	due := time.Since(s.logged[f]) >= logInterval
+	if due {
+		s.logged[f] = time.Now()
+	}
+	s.mu.Unlock()
+	if due {
+		s.logger.Warn(f.message, "reason", f.reason, "error", err)
+	}
+}
