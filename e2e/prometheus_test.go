@@ -242,17 +242,20 @@ func startPrometheus(t *testing.T, configFile string) (addr string, stop func())
 // waitForResult waits until a query to the Prometheus server at addr returns one series.
 func waitForResult(t *testing.T, addr, query string) {
 	t.Helper()
-	waitFor(t, query, func() error {
-		resp, err := http.Get("http://" + addr + "/api/v1/query?query=" + url.QueryEscape(query))
-		if err != nil {
-			return err
-		}
-		defer resp.Body.Close()
-		body, _ := io.ReadAll(resp.Body)
-		var response struct{ Data struct{ Result []any } }
-		if err := json.Unmarshal(body, &response); err != nil || len(response.Data.Result) != 1 {
-			return fmt.Errorf("got %s", body)
-		}
-		return nil
-	})
+	waitFor(t, query, func() error { return hasResult(addr, query) })
+}
+
+// hasResult returns an error unless a query to the Prometheus server at addr returns one series.
+func hasResult(addr, query string) error {
+	resp, err := http.Get("http://" + addr + "/api/v1/query?query=" + url.QueryEscape(query))
+	if err != nil {
+		return err
+	}
+	defer resp.Body.Close()
+	body, _ := io.ReadAll(resp.Body)
+	var response struct{ Data struct{ Result []any } }
+	if err := json.Unmarshal(body, &response); err != nil || len(response.Data.Result) != 1 {
+		return fmt.Errorf("%s returned %s", query, body)
+	}
+	return nil
 }

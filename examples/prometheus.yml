@@ -1,8 +1,6 @@
-# Scrapes the counters of the tenant "default" through Quipu's load balancer.
+# Scrapes the shop's replicas, as it would without Quipu.
 scrape_configs:
-  - job_name: quipu-counters
-    scrape_interval: 1s # short, for the demonstration
-    metrics_path: /v1/tenants/default/metrics
-    honor_labels: true # keep each series' own job label
+  - job_name: shop
+    scrape_interval: 2s # short, for the demonstration
     static_configs:
-      - targets: [127.0.0.1:8080]
+      - targets: [127.0.0.1:8101, 127.0.0.1:8102, 127.0.0.1:8103]

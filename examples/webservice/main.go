@@ -1,5 +1,5 @@
-// Command webservice is a small shop that is instrumented with the OpenTelemetry SDK. It contains no code for Quipu:
-// the standard OTEL_ environment variables configure it. See examples/README.md.
+// Command webservice is a small shop whose Prometheus metrics survive its crashes, through package persist.
+// See examples/README.md.
 package main
 
 import (
@@ -12,45 +12,66 @@ import (
 	"net/http"
 	"os"
 	"os/signal"
+	"strings"
 	"syscall"
 	"time"
 
-	"go.opentelemetry.io/contrib/instrumentation/net/http/otelhttp"
-	"go.opentelemetry.io/otel"
-	"go.opentelemetry.io/otel/attribute"
-	"go.opentelemetry.io/otel/exporters/otlp/otlpmetric/otlpmetrichttp"
-	"go.opentelemetry.io/otel/metric"
-	sdkmetric "go.opentelemetry.io/otel/sdk/metric"
+	"github.com/prometheus/client_golang/prometheus"
+	"github.com/prometheus/client_golang/prometheus/promhttp"
+
+	"github.com/quipudb/quipu/clients/go/client"
+	"github.com/quipudb/quipu/clients/go/persist"
+)
+
+var (
+	servers = flag.String("server", "127.0.0.1:8080", "Quipu's `addresses`, separated by commas")
+	node    = flag.String("node", "", "a `name` that this replica keeps across restarts (default: none)")
+	dir     = flag.String("dir", "data-example/metrics", "the `directory` for the metrics files")
+	listen  = flag.String("listen", "127.0.0.1:8101", "HTTP `address`")
+)
+
+// Without Quipu, these would come from promauto.
+var (
+	requests = persist.NewCounterVec(prometheus.CounterOpts{
+		Name: "http_requests_total", Help: "Requests that were answered.",
+	}, []string{"handler", "method", "code"})
+	durations = persist.NewHistogramVec(prometheus.HistogramOpts{
+		Name: "http_request_duration_seconds", Help: "Time to answer a request.",
+	}, []string{"handler", "method", "code"})
+	orders = persist.NewCounterVec(prometheus.CounterOpts{
+		Name: "shop_orders_total", Help: "Orders that were paid.",
+	}, []string{"product"})
+	revenue = persist.NewCounterVec(prometheus.CounterOpts{
+		Name: "shop_revenue_total", Help: "Sum of the prices of those orders.",
+	}, []string{"product"})
 )
 
 func main() {
-	addr := flag.String("listen", "127.0.0.1:8101", "HTTP `address`")
 	flag.Parse()
-	if err := run(*addr); err != nil {
+	if err := run(); err != nil {
 		log.Fatal(err)
 	}
 }
 
-func run(addr string) error {
+func run() error {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
 
-	exporter, err := otlpmetrichttp.New(ctx)
+	quipu, err := client.New(client.Config{Servers: strings.Split(*servers, ",")})
 	if err != nil {
 		return err
 	}
-	provider := sdkmetric.NewMeterProvider(sdkmetric.WithReader(sdkmetric.NewPeriodicReader(exporter)))
-	otel.SetMeterProvider(provider)
+	metrics, err := persist.Start(persist.Config{Client: quipu, Service: "shop", Node: *node, Dir: *dir})
+	if err != nil {
+		return err
+	}
 
-	shop, err := newShop(otel.Meter("shop"))
-	if err != nil {
-		return err
-	}
 	mux := http.NewServeMux()
-	mux.HandleFunc("GET /prices/{product}", showPrice)
-	mux.HandleFunc("POST /orders/{product}", shop.order)
-	// otelhttp records the duration, route and status of each request.
-	server := &http.Server{Addr: addr, Handler: otelhttp.NewHandler(mux, "shop"), ReadHeaderTimeout: 10 * time.Second}
+	mux.Handle("GET /metrics", promhttp.HandlerFor(metrics, promhttp.HandlerOpts{}))
+	mux.Handle("GET /{$}", instrument("/", welcome))
+	mux.Handle("GET /prices/{product}", instrument("/prices/{product}", showPrice))
+	mux.Handle("POST /orders/{product}", instrument("/orders/{product}", order))
+	server := &http.Server{Addr: *listen, Handler: mux, ReadHeaderTimeout: 10 * time.Second}
 	failed := make(chan error, 1)
 	go func() { failed <- server.ListenAndServe() }()
 	select {
@@ -59,12 +80,21 @@ func run(addr string) error {
 	}
 
 	// Finish the requests first, so that the last export includes them.
-	ctx, cancel := context.WithTimeout(context.Background(), 30*time.Second)
+	ctx, cancel := context.WithTimeout(context.Background(), 15*time.Second)
 	defer cancel()
-	return errors.Join(err, server.Shutdown(ctx), provider.Shutdown(ctx))
+	return errors.Join(err, server.Shutdown(ctx), metrics.Close())
+}
+
+// instrument records the duration and the status of each request, with client_golang's middleware.
+func instrument(route string, handler http.HandlerFunc) http.Handler {
+	labels := prometheus.Labels{"handler": route}
+	return promhttp.InstrumentHandlerCounter(requests.MustCurryWith(labels),
+		promhttp.InstrumentHandlerDuration(durations.MustCurryWith(labels), handler))
 }
 
 var prices = map[string]float64{"coffee": 3.5, "tea": 2.25}
+
+func welcome(w http.ResponseWriter, _ *http.Request) { fmt.Fprintln(w, "We sell coffee and tea.") }
 
 func showPrice(w http.ResponseWriter, r *http.Request) {
 	price, ok := prices[r.PathValue("product")]
@@ -75,19 +105,8 @@ func showPrice(w http.ResponseWriter, r *http.Request) {
 	fmt.Fprintf(w, "%.2f\n", price)
 }
 
-type shop struct {
-	orders  metric.Int64Counter
-	revenue metric.Float64Counter
-}
-
-func newShop(meter metric.Meter) (*shop, error) {
-	orders, ordersErr := meter.Int64Counter("shop.orders")
-	revenue, revenueErr := meter.Float64Counter("shop.revenue")
-	return &shop{orders, revenue}, errors.Join(ordersErr, revenueErr)
-}
-
 // order sells a product. It takes up to 50 ms, and one payment in twenty fails.
-func (s *shop) order(w http.ResponseWriter, r *http.Request) {
+func order(w http.ResponseWriter, r *http.Request) {
 	product := r.PathValue("product")
 	price, ok := prices[product]
 	if !ok {
@@ -99,8 +118,7 @@ func (s *shop) order(w http.ResponseWriter, r *http.Request) {
 		http.Error(w, "payment failed", http.StatusInternalServerError)
 		return
 	}
-	labels := metric.WithAttributes(attribute.String("product", product))
-	s.orders.Add(r.Context(), 1, labels)
-	s.revenue.Add(r.Context(), price, labels)
+	orders.WithLabelValues(product).Inc()
+	revenue.WithLabelValues(product).Add(price)
 	fmt.Fprintf(w, "%s: %.2f\n", product, price)
 }
