@@ -28,6 +28,7 @@ var scenarios = []h.Scenario{
 	{Name: "busy-month", Summary: "month with 8 million events", Rounds: 1, TestOnly: true, Define: busyMonth},
 	{Name: "capacity", Summary: "a million customers", Rounds: 3, TestOnly: true, Define: capacity},
 	{Name: "move", Summary: "a restore from the embedded store into Cassandra", Rounds: 1, TestOnly: true, Define: move},
+	{Name: "persist", Summary: "package persist, compared with promauto", Rounds: 3, TestOnly: true, Define: persistence},
 	{Name: "id-soak", Summary: "a test with 100 million request IDs", Rounds: 1, TestOnly: true, Define: idSoak},
 }
 
