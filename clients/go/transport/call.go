@@ -39,6 +39,8 @@ type Request struct {
 	ResponseField string
 	// Problem, if not nil, receives the body of each unsuccessful response to [Transport.Do].
 	Problem any
+	// OnFailure, if not nil, receives the error of each failed attempt of [Transport.Do].
+	OnFailure func(error)
 }
 
 // Batch is a request whose body is a list of entries, and whose response has one result for each.
@@ -107,6 +109,9 @@ func (t *Transport) Do(ctx context.Context, r Request, body, response any) (err 
 		reply, payload := t.send(ctx, server, target, &r, e.Body)
 		if reply.err != nil && r.Problem != nil {
 			_ = decodeResponse(payload, r.Problem) // reply.err describes any other body
+		}
+		if reply.err != nil && r.OnFailure != nil {
+			r.OnFailure(reply.err)
 		}
 		reply.results = []json.RawMessage{payload}
 		return reply
