@@ -11,8 +11,8 @@
 //     registry's other counters and histograms are copied into the file at each interval.
 //  2. The process exports the values as cumulative OTLP points, under a random instance ID that is in its file.
 //     Quipu remembers the highest value of each stream and adds only the growth, so any export is safe to repeat.
-//  3. A process keeps its file locked. If it finds an unlocked file, it exports what Quipu has not acknowledged,
-//     under the ID in that file, and then deletes the file.
+//  3. A process keeps its file locked. If it finds a file without an owner, it exports what Quipu has not
+//     acknowledged, under the ID in that file, and then deletes the file.
 //  4. To restore a node, the process reads the node's totals once, between two of its own exports. From then on,
 //     /metrics shows each total plus the growth since that moment. Totals are never exported, so they cannot count
 //     twice.

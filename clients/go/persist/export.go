@@ -22,25 +22,68 @@ import (
 // pointsPerRequest keeps even the largest histograms within Quipu's limit for a request.
 const pointsPerRequest = 500
 
-// export sends points to Quipu, and marks their series as acknowledged. It is safe to repeat after any error. Points
-// that Quipu rejects are reported, and do not cause an error, because OTLP forbids a retry of them.
-func (e *Exporter) export(ctx context.Context, id identity, points []point, at time.Time) error {
+// exportOwn exports the series of this process that have changed, or all of them. It returns a point for each series,
+// with the values that Quipu now has unless it has rejected some. Calls must not overlap.
+//
+// If Quipu has accepted nothing of a stream for hours, it takes the next point for a baseline, and counts only the
+// growth after it. After a failure, exportOwn therefore first repeats the values from before the failure, and sends
+// higher ones only when Quipu has answered. If the repeated values become the baseline, all later counts are kept.
+func (e *Exporter) exportOwn(ctx context.Context, all bool) (points []point, rejected bool, err error) {
+	points, now := e.store.snapshot()
+	var repeated, pending []point
+	for _, p := range points {
+		if e.failed || p.series.rejected {
+			repeated = append(repeated, point{p.description, p.series.offered, p.series})
+		}
+		if all || !p.series.block.Load().hasAcknowledged(p.values) {
+			pending = append(pending, p)
+		}
+	}
+	if _, err = e.offer(ctx, repeated, now.Add(-time.Nanosecond)); err == nil {
+		rejected, err = e.offer(ctx, pending, now)
+	}
+	if ctx.Err() == nil { // an export that Close interrupts says nothing about Quipu
+		e.failed = err != nil
+	}
+	if err == nil && !rejected {
+		e.status.exported.Set(float64(now.UnixMilli()) / 1000)
+	}
+	return points, rejected, err
+}
+
+// offer exports points of this process, and records the results in their series. A response does not say which points
+// were rejected. If there are any, all points of that request remain pending.
+func (e *Exporter) offer(ctx context.Context, points []point, at time.Time) (anyRejected bool, err error) {
 	for chunk := range slices.Chunk(points, pointsPerRequest) {
-		response, err := e.send(ctx, id.Tenant, encodePoints(id, chunk, at))
-		if err != nil {
-			return fmt.Errorf("export to tenant %q: %w", id.Tenant, err)
-		}
-		if partial := response.GetPartialSuccess(); partial.GetRejectedDataPoints() > 0 {
-			e.status.rejected.Add(float64(partial.GetRejectedDataPoints()))
-			e.status.report(rejectionFailure, errors.New(partial.GetErrorMessage()))
-		}
+		rejected, err := e.export(ctx, e.identity, chunk, at)
 		for _, p := range chunk {
-			if p.series != nil {
+			if p.series.rejected = rejected == len(chunk); !p.series.rejected {
+				p.series.offered = p.values
+			}
+			if err == nil && rejected == 0 {
 				p.series.acknowledge(p.values)
 			}
 		}
+		if err != nil {
+			return false, err
+		}
+		anyRejected = anyRejected || rejected > 0
 	}
-	return nil
+	return anyRejected, nil
+}
+
+// export sends up to pointsPerRequest points, and reports those that Quipu rejects. It is always safe to repeat.
+func (e *Exporter) export(ctx context.Context, id identity, points []point, at time.Time) (rejected int, err error) {
+	response, err := e.send(ctx, id.Tenant, encodePoints(id, points, at))
+	if err != nil {
+		return 0, fmt.Errorf("export to tenant %q: %w", id.Tenant, err)
+	}
+	partial := response.GetPartialSuccess()
+	if rejected = int(partial.GetRejectedDataPoints()); rejected > 0 {
+		e.status.rejected.Add(float64(rejected))
+		e.status.report(rejectionFailure, errors.New(partial.GetErrorMessage()))
+	}
+	return rejected, nil
 }
 
 // send makes one OTLP/HTTP request, with the client's retries. See https://opentelemetry.io/docs/specs/otlp/.
@@ -55,6 +98,7 @@ func (e *Exporter) send(
 	r := transport.Request{
 		Method: http.MethodPost, Path: "/v1/metrics", MediaType: "application/x-protobuf",
 		Header: http.Header{"X-Scope-Orgid": {tenant}}, Problem: &problem,
+		OnFailure: e.status.reportPersisting(ctx, exportFailure),
 	}
 	response := new(collectorpb.ExportMetricsServiceResponse)
 	decode := transport.DecodeFunc(func(payload []byte) error { return proto.Unmarshal(payload, response) })

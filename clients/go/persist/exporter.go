@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"log/slog"
 	"path/filepath"
-	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -29,6 +28,8 @@ const (
 	refreshInterval = time.Minute
 	// maxScrapeWait is how long a scrape waits for Quipu.
 	maxScrapeWait = time.Second
+	// maxGatherTime is how long a collector may hang before the next Gather begins.
+	maxGatherTime = 30 * time.Second
 	// maxNameBytes limits Config.Service and Config.Node, which are part of each series' name in Quipu.
 	maxNameBytes = 128
 )
@@ -95,13 +96,16 @@ type Exporter struct {
 	store    *store
 	status   *status
 
-	gatherMu    sync.Mutex                  // is held across a Gather of the registry and its mirror
+	gatherTurn  chan struct{}               // is held across a Gather of the registry and its mirror
 	restoration atomic.Pointer[restoration] // nil until the node is restored
 
 	wake      chan struct{} // asks exportLoop for a round
 	roundMu   sync.Mutex
 	nextRound chan struct{} // is closed at the end of the next round to begin; guarded by roundMu
-	refreshed time.Time     // of the last export of all series; owned by exportLoop
+
+	// These belong to exportLoop, and then to Close.
+	refreshed time.Time // of the last export of all series
+	failed    bool      // the last exportOwn has failed
 
 	stop    context.CancelFunc
 	stopped <-chan struct{}
@@ -132,9 +136,10 @@ func Start(config Config) (*Exporter, error) {
 			Version: formatVersion, Tenant: config.Client.Tenant(),
 			Service: config.Service, Node: config.Node, Instance: rand.Text(),
 		},
-		status:    newStatus(cmp.Or(config.Logger, slog.Default())),
-		wake:      make(chan struct{}, 1),
-		nextRound: make(chan struct{}),
+		status:     newStatus(cmp.Or(config.Logger, slog.Default())),
+		gatherTurn: make(chan struct{}, 1),
+		wake:       make(chan struct{}, 1),
+		nextRound:  make(chan struct{}),
 	}
 	registerer := prometheus.DefaultRegisterer
 	if config.Registry != nil {
@@ -146,6 +151,7 @@ func Start(config Config) (*Exporter, error) {
 	if err := e.store.open(config.Dir, e.identity); err != nil {
 		return nil, err
 	}
+	e.status.hidden.Store(config.Node != "")
 	registerer.MustRegister(e.status.errors, e.status.rejected, e.status.exported)
 	e.maintain()
 
@@ -159,8 +165,8 @@ func Start(config Config) (*Exporter, error) {
 // Close exports the remaining counts, and stops the background work. Call it after the last count, for example when
 // the HTTP server has shut down. It takes no context, because a service's context has usually ended by then.
 //
-// If Close returns an error, Quipu may lack some counts. They stay in the file, and the next process that uses the
-// directory exports them. Further calls return the same result.
+// If Close fails, it also logs the error. Quipu may then lack some counts. They stay in the file, and the next process
+// that uses the directory exports them. Further calls return the same result.
 func (e *Exporter) Close() error { return e.close() }
 
 // shutDown leaves the file in place even after a successful export. If main is panicking, other
@@ -168,25 +174,19 @@ func (e *Exporter) Close() error { return e.close() }
 func (e *Exporter) shutDown() error {
 	defer e.store.close()
 	e.stop()
+	e.loops.Wait()
 	ctx, cancel := context.WithTimeout(context.Background(), e.config.CloseTimeout)
 	defer cancel()
-	gathered := make(chan struct{})
-	go func() { // a collector can hang, and has no context
-		defer close(gathered)
-		e.loops.Wait()
-		e.saveRegistry()
-	}()
-	var errs []error
-	select {
-	case <-gathered:
-	case <-time.After(e.config.CloseTimeout / 2):
-		errs = append(errs, errors.New("a collector of the registry did not finish"))
-	}
-	_, err := e.exportOwn(ctx, false /* all */)
+	_, gatherErr := e.gather(ctx, e.config.CloseTimeout/2)
+	_, rejected, err := e.exportOwn(ctx, false /* all */)
 	if err == nil {
 		err = e.takeOver(ctx)
 	}
-	if err = errors.Join(append(errs, err)...); err != nil {
+	if err == nil && rejected {
+		err = errors.New("some points were rejected: see the log")
+	}
+	if err = errors.Join(gatherErr, err); err != nil {
+		e.status.logger.Warn("cannot export the last metrics to Quipu; the next run will", "dir", e.config.Dir, "error", err)
 		return fmt.Errorf("persist: close: %w", err)
 	}
 	return nil
@@ -196,8 +196,10 @@ func (e *Exporter) shutDown() error {
 func (e *Exporter) gatherLoop(ctx context.Context) {
 	ticker := time.NewTicker(e.config.Interval)
 	defer ticker.Stop()
-	for {
-		e.saveRegistry()
+	for first := true; ; first = false {
+		if _, err := e.gather(ctx, maxGatherTime); ctx.Err() == nil {
+			e.status.report(skipFailure, err)
+		}
 		e.requestRound()
 		select {
 		case <-ticker.C:
@@ -205,6 +207,9 @@ func (e *Exporter) gatherLoop(ctx context.Context) {
 			return
 		}
 		e.maintain()
+		if _, vectors := e.store.contents(); first && len(vectors) == 0 {
+			e.status.logger.Warn("the registry has no persistent metrics; if they are in another, set Config.Registry")
+		}
 	}
 }
 
@@ -214,19 +219,33 @@ func (e *Exporter) maintain() {
 	e.status.report(damageFailure, damage)
 }
 
-// saveRegistry brings the store up to date with the metrics that a Factory did not make.
-func (e *Exporter) saveRegistry() {
-	_, err := e.gather()
-	e.status.report(skipFailure, err)
-}
+var errCollectorHangs = errors.New("a collector of the registry did not finish in time")
 
-// gather is like the registry's Gather, and mirrors its result.
-func (e *Exporter) gather() ([]*dto.MetricFamily, error) {
-	e.gatherMu.Lock()
-	defer e.gatherMu.Unlock()
-	families, err := e.store.registry.Gather() // returns all that it can, even with an error
-	e.status.report(skipFailure, e.store.mirror(families))
-	return families, err
+// gather is like the registry's Gather, and mirrors its result. A collector cannot be interrupted,
+// so after the timeout, gather leaves it running and discards its result.
+func (e *Exporter) gather(ctx context.Context, timeout time.Duration) ([]*dto.MetricFamily, error) {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	select {
+	case e.gatherTurn <- struct{}{}:
+		defer func() { <-e.gatherTurn }()
+	case <-ctx.Done():
+		return nil, errCollectorHangs
+	}
+	var families []*dto.MetricFamily
+	var err error
+	start, done := time.Now(), make(chan struct{})
+	go func() {
+		defer close(done)
+		families, err = e.store.registry.Gather() // returns all that it can, even with an error
+	}()
+	select {
+	case <-done:
+		e.status.report(skipFailure, e.store.mirror(families, start))
+		return families, err
+	case <-ctx.Done():
+		return nil, errCollectorHangs
+	}
 }
 
 // requestRound returns a channel that is closed once Quipu has the store's current values, or an attempt has failed.
@@ -263,7 +282,7 @@ func (e *Exporter) exportLoop(ctx context.Context) {
 // round exports the store and the files of dead processes, and then restores the node if that is still necessary.
 func (e *Exporter) round(ctx context.Context) (failure, error) {
 	refresh := time.Since(e.refreshed) >= refreshInterval
-	points, err := e.exportOwn(ctx, refresh)
+	points, _, err := e.exportOwn(ctx, refresh)
 	if err != nil {
 		return exportFailure, err
 	}
@@ -277,23 +296,6 @@ func (e *Exporter) round(ctx context.Context) (failure, error) {
 		return restoreFailure, e.restore(ctx, points)
 	}
 	return failure{}, nil
-}
-
-// exportOwn exports the series of this process that have changed, or all of them. It returns a point
-// for each series, with the values that Quipu now has.
-func (e *Exporter) exportOwn(ctx context.Context, all bool) ([]point, error) {
-	points, now := e.store.snapshot()
-	pending := points
-	if !all {
-		pending = slices.DeleteFunc(slices.Clone(points), func(p point) bool {
-			return p.series.block.Load().hasAcknowledged(p.values)
-		})
-	}
-	if err := e.export(ctx, e.identity, pending, now); err != nil {
-		return nil, err
-	}
-	e.status.exported.Set(float64(now.UnixMilli()) / 1000)
-	return points, nil
 }
 
 // Gather implements [prometheus.Gatherer]. Without Config.Node, it returns what the registry does.
@@ -311,7 +313,7 @@ func (e *Exporter) Gather() ([]*dto.MetricFamily, error) {
 		budget -= e.awaitRound(budget)
 	}
 	view := newView(e.store, e.restoration.Load())
-	families, err := e.gather()
+	families, err := e.gather(context.Background(), maxGatherTime)
 	families = view.apply(families)
 	e.awaitRound(budget)
 	return families, err

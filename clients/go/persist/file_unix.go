@@ -8,9 +8,13 @@ import (
 	"syscall"
 )
 
-// lock returns errLocked if another open file holds the lock. The kernel releases a lock when its process dies.
-func lock(f *os.File) error {
-	err := syscall.Flock(int(f.Fd()), syscall.LOCK_EX|syscall.LOCK_NB)
+// lock takes the lock of a file's owner. The kernel releases it when the process dies.
+func lock(f *os.File) error { return syscall.Flock(int(f.Fd()), syscall.LOCK_EX|syscall.LOCK_NB) }
+
+// lockShared returns errLocked if the file has an owner. Several processes may take over a file at
+// once. A node thus never skips its previous file because another process is trying to export it.
+func lockShared(f *os.File) error {
+	err := syscall.Flock(int(f.Fd()), syscall.LOCK_SH|syscall.LOCK_NB)
 	if errors.Is(err, syscall.EWOULDBLOCK) {
 		return errLocked
 	}

@@ -10,33 +10,33 @@ import (
 
 	dto "github.com/prometheus/client_model/go"
 	"google.golang.org/protobuf/types/known/timestamppb"
-)
 
-var initialized = time.Now()
+	"github.com/quipudb/quipu/clients/go/persist/internal/process"
+)
 
 // predatesProcess reports whether a creation time is zero, or from before this process.
 func predatesProcess(created time.Time) bool {
-	created = created.Add(time.Second) // other packages are initialized before this one
 	// The second condition allows for a wall clock that has been set back.
-	return created.Before(initialized) && time.Since(created) > time.Since(initialized)
+	return created.Before(process.Start) && time.Since(created) > time.Since(process.Start)
 }
 
 // original is the state of a metric that a Factory did not make.
 type original struct {
 	sample
 	created time.Time // zero if the metric does not say
+	read    time.Time // when the Gather began
 }
 
 // mirror adds the growth of the gathered metrics to the store. It returns the last error of a series that the store
-// refused. The caller must hold Exporter.gatherMu since before the Gather, because older values look like a reset.
-func (st *store) mirror(families []*dto.MetricFamily) (refused error) {
+// refused. The Gather must have begun at the given time, and after the previous call. Older values look like a reset.
+func (st *store) mirror(families []*dto.MetricFamily, read time.Time) (refused error) {
 	for _, family := range families {
 		k, ok := kindOf(family)
 		if !ok {
 			continue
 		}
 		for _, m := range family.Metric {
-			if err := st.mirrorMetric(family.GetName(), k, m); err != nil {
+			if err := st.mirrorMetric(family.GetName(), k, m, read); err != nil {
 				refused = err
 			}
 		}
@@ -60,18 +60,19 @@ func kindOf(family *dto.MetricFamily) (_ kind, ok bool) {
 	return "", false
 }
 
-func (st *store) mirrorMetric(name string, k kind, m *dto.Metric) error {
+func (st *store) mirrorMetric(name string, k kind, m *dto.Metric, read time.Time) error {
 	created := createdOf(m)
 	if st.isPersistent(created) {
 		return nil
 	}
 	current, bounds := readOriginal(k, m)
+	current.read = read
 	if k == counterKind && (current.sum < 0 || math.IsNaN(current.sum) || math.IsInf(current.sum, 0)) {
 		return nil // its collector has no value at the moment
 	}
 	s := st.find(name, m.Label)
 	if s == nil || s.created != nil || !s.hasShape(k, bounds) {
-		s = newSeries(k, bounds)
+		s = st.newSeries(k, bounds)
 		// A metric without a creation time may report the total of something that outlives the process.
 		// The count of a native histogram must agree with its native buckets, which Quipu does not keep.
 		isNative := m.Histogram != nil && m.Histogram.Schema != nil
@@ -119,13 +120,19 @@ func readOriginal(k kind, m *dto.Metric) (o original, bounds []float64) {
 	return o, bounds
 }
 
+// restartedSince reports whether o has started again from 0, as after a deletion from its vector.
+func (o original) restartedSince(previous original, k kind) bool {
+	fell := o.count() < previous.count() || k == counterKind && o.sum < previous.sum
+	// A creation time that is computed from an uptime changes at each Gather, but stays in the past.
+	recreated := !o.created.Equal(previous.created) && !o.created.Before(previous.read)
+	return fell || recreated
+}
+
 // follow adds the growth of the original since the previous call.
 func (s *series) follow(current original) {
 	previous := s.original
 	s.original = current
-	// As in Prometheus, a fall is a restart from 0. So is a new creation time, as after a deletion from a vector.
-	if previous.cumulative == nil || !current.created.Equal(previous.created) ||
-		current.count() < previous.count() || s.Kind == counterKind && current.sum < previous.sum {
+	if previous.cumulative == nil || current.restartedSince(previous, s.Kind) {
 		previous.sample = sample{cumulative: make([]uint64, len(current.cumulative))}
 	}
 	if s.Kind == counterKind {

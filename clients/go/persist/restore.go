@@ -45,6 +45,7 @@ func (e *Exporter) restore(ctx context.Context, exported []point) error {
 		Path:      "/v1/tenants/" + strings.ReplaceAll(url.PathEscape(e.identity.Tenant), ".", "%2E") + "/metrics",
 		Query:     url.Values{"label": {jobLabel + "=" + e.identity.Service, instanceLabel + "=" + e.identity.Node}},
 		MediaType: "text/plain",
+		OnFailure: e.status.reportPersisting(ctx, restoreFailure),
 	}, nil, &text)
 	if err != nil {
 		return fmt.Errorf("read the node's totals: %w", err)
@@ -57,11 +58,12 @@ func (e *Exporter) restore(ctx context.Context, exported []point) error {
 	for _, p := range exported {
 		r.included[p.series] = p.sample(p.Kind)
 		if p.series.restorable && r.totals[p.key()] == nil {
-			missing = fmt.Errorf("the series %s starts from 0, because Quipu does not keep it under that name: "+
-				"look for a rejection or an overflow in Quipu's log", p.key())
+			missing = fmt.Errorf("the series %s starts from 0, because Quipu has rejected it, or keeps it with "+
+				"fewer labels: see the labels and the limits in Quipu's OTLP reference", p.key())
 		}
 	}
 	e.restoration.Store(r)
+	e.status.hidden.Store(false)
 	return missing
 }
 

@@ -5,6 +5,7 @@ import (
 	"hash/fnv"
 	"math"
 	"runtime"
+	"sync"
 	"sync/atomic"
 
 	"google.golang.org/protobuf/types/known/timestamppb"
@@ -49,8 +50,13 @@ type series struct {
 	// restorable is true if /metrics should continue the series from its total.
 	restorable bool
 
-	last     values   // the result of the last read; guarded by store.mu
-	original original // only for a series that a Factory did not make; guarded by Exporter.gatherMu
+	mu       *sync.Mutex // store.mu
+	last     values      // the result of the last read; guarded by store.mu
+	original original    // only for a series that a Factory did not make; guarded by Exporter.gatherTurn
+
+	// These belong to the goroutine that exports. See exportOwn.
+	offered  values // the highest values that Quipu may have accepted
+	rejected bool   // Quipu has rejected the latest point
 }
 
 // block holds the values of a series, in memory or in a file.
@@ -118,15 +124,21 @@ func (s *series) addSum(v float64) {
 // just before. Using b here also keeps its file mapped during the addition.
 func (s *series) followMove(b *block) {
 	if b.file == nil {
+		s.drainIfMoved(b)
+	}
+}
+
+func (s *series) drainIfMoved(b *block) {
+	if s.block.Load() != b {
+		s.mu.Lock()
+		defer s.mu.Unlock()
 		s.drain(b)
 	}
 }
 
-// drain moves the values of a block in memory to the current block, if that is another. It is safe for concurrent use.
+// drain moves the values of a former block in memory to the current block. The caller must hold
+// s.mu, because a read would take the values in transit for a fall.
 func (s *series) drain(former *block) {
-	if s.block.Load() == former {
-		return
-	}
 	s.addSum(math.Float64frombits(former.words[sumWord].Swap(0)))
 	for i := range former.words[firstCountWord:] {
 		s.addCount(i, former.words[firstCountWord+i].Swap(0)*countInverse)

@@ -1,8 +1,10 @@
 package persist
 
 import (
+	"context"
 	"log/slog"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -19,7 +21,7 @@ var (
 	rejectionFailure = failure{"rejected", "Quipu rejected some metrics"}
 	restoreFailure   = failure{"restore", "cannot restore metrics from Quipu"}
 	fileFailure      = failure{"file", "cannot use a metrics file; a crash may lose recent counts"}
-	damageFailure    = failure{"damage", "a metrics file was damaged; recent counts may be lost"}
+	damageFailure    = failure{"damage", "a metrics file was damaged or deleted; recent counts may be lost"}
 	skipFailure      = failure{"skipped", "some metrics are not exported to Quipu"}
 
 	failures = []failure{exportFailure, rejectionFailure, restoreFailure, fileFailure, damageFailure, skipFailure}
@@ -34,6 +36,7 @@ type status struct {
 	errors   *prometheus.CounterVec
 	rejected prometheus.Counter
 	exported prometheus.Gauge
+	hidden   atomic.Bool // scrapes omit series, because the node is not restored yet
 
 	mu     sync.Mutex
 	logged map[failure]time.Time
@@ -71,7 +74,23 @@ func (s *status) report(f failure, err error) {
 		s.logged[f] = time.Now()
 	}
 	s.mu.Unlock()
-	if due {
-		s.logger.Warn(f.message, "reason", f.reason, "error", err)
+	if !due {
+		return
+	}
+	logger := s.logger
+	if s.hidden.Load() && (f == exportFailure || f == restoreFailure) {
+		logger = logger.With("effect", "/metrics omits counters and histograms until Quipu answers")
+	}
+	logger.Warn(f.message, "reason", f.reason, "error", err)
+}
+
+// reportPersisting returns a function for the failed attempts of one request. It ignores those of the
+// first two seconds, which a failover can cause. The client's own timeout would report too late.
+func (s *status) reportPersisting(ctx context.Context, f failure) func(error) {
+	start := time.Now()
+	return func(err error) {
+		if time.Since(start) >= 2*time.Second && ctx.Err() == nil {
+			s.report(f, err)
+		}
 	}
 }

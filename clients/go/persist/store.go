@@ -134,7 +134,7 @@ func (st *store) persistent(v *vector, labels []*dto.LabelPair) *series {
 	if s := st.find(v.name, labels); s != nil && s.created != nil && s.hasShape(v.kind, v.bounds) {
 		return s // it was deleted from its vector
 	}
-	s := newSeries(v.kind, v.bounds)
+	s := st.newSeries(v.kind, v.bounds)
 	s.created, s.restorable = timestamppb.Now(), true
 	// If the store refuses the series, it still counts. To mirror, it then looks like any other series that the store
 	// lacks, so mirror gets the same error and reports it.
@@ -142,10 +142,12 @@ func (st *store) persistent(v *vector, labels []*dto.LabelPair) *series {
 	return s
 }
 
-func newSeries(k kind, bounds []float64) *series {
-	s := &series{description: description{Kind: k, Bounds: bounds}}
+// newSeries returns a series in memory, which is not part of the store yet.
+func (st *store) newSeries(k kind, bounds []float64) *series {
+	s := &series{description: description{Kind: k, Bounds: bounds}, mu: &st.mu}
 	s.block.Store(newBlock(&s.description))
 	s.last = zeroValues(&s.description)
+	s.offered = s.last
 	return s
 }
 

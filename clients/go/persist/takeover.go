@@ -11,6 +11,7 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"time"
 )
@@ -23,7 +24,7 @@ type deadFile struct {
 	*fileContents
 }
 
-// openDeadFile locks, reads and shrinks a file. It returns nil if another process holds it or has deleted it.
+// openDeadFile locks, reads and shrinks a file. It returns nil if the file has an owner, or has been deleted.
 func openDeadFile(path string) (_ *deadFile, err error) {
 	f, err := os.OpenFile(path, os.O_RDWR, 0)
 	if errors.Is(err, os.ErrNotExist) {
@@ -47,7 +48,7 @@ func openDeadFile(path string) (_ *deadFile, err error) {
 }
 
 func lockAndRead(f *os.File) (*fileContents, error) {
-	if err := lock(f); err != nil {
+	if err := lockShared(f); err != nil {
 		return nil, err
 	}
 	data, err := io.ReadAll(io.LimitReader(f, maxFileBytes))
@@ -124,8 +125,10 @@ func (e *Exporter) finish(ctx context.Context, f *deadFile) error {
 	if now := time.Now(); at.After(now) {
 		at = now
 	}
-	if err := e.export(ctx, f.identity, f.pending, at); err != nil {
-		return fmt.Errorf("%s: %w", f.Name(), err)
+	for chunk := range slices.Chunk(f.pending, pointsPerRequest) {
+		if _, err := e.export(ctx, f.identity, chunk, at); err != nil {
+			return fmt.Errorf("%s: %w", f.Name(), err)
+		}
 	}
 	if f.damage != nil {
 		e.status.report(damageFailure, fmt.Errorf("%s: %w", f.Name(), f.damage))

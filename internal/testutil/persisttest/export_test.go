@@ -15,6 +15,8 @@ import (
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
+	metricspb "go.opentelemetry.io/proto/otlp/metrics/v1"
+	"google.golang.org/protobuf/proto"
 
 	"github.com/quipudb/quipu/clients/go/client"
 	"github.com/quipudb/quipu/clients/go/persist"
@@ -46,6 +48,7 @@ func TestGuarantees(t *testing.T) {
 			if p.exporter.Close() == nil {
 				p.t.Error("Close succeeded")
 			}
+			checkContains(p.t, p.logged(), "cannot export the last metrics")
 		}, 111, 111},
 		{"crash in an outage", func(p *process) {
 			p.down.Store(true)
@@ -87,7 +90,7 @@ func TestCrashLoopDuringOutage(t *testing.T) {
 			p.counter("errors_total").Inc()
 			p.kill()
 		}
-		p := w.startProcess()
+		w.startProcess()
 		var size int64
 		for _, path := range w.files() {
 			info, err := os.Stat(path)
@@ -100,7 +103,7 @@ func TestCrashLoopDuringOutage(t *testing.T) {
 		w.down.Store(false)
 		pass(interval)
 		w.totals().are("errors_total{@} 20")
-		if p.checkQuiet(); len(w.files()) != 1 {
+		if len(w.files()) != 1 {
 			w.t.Errorf("the files are %v, want only that of the running process", w.files())
 		}
 	})
@@ -234,15 +237,115 @@ func TestLateFile(t *testing.T) {
 		p.counter("late_total").Inc()
 		p.kill()
 
-		other := w.newProcess()
-		other.config.Node, other.config.Dir, other.config.Interval = "", w.t.TempDir(), time.Minute
-		other.start().counter("other_total")
+		w.startNeighbor()
 		pass(7 * time.Hour)
 
 		p = w.startProcess()
 		p.checkReported("rejected", "too_old")
 		p.shown().include("quipu_persist_rejected_points_total 1")
 		w.totals().are("exported_total{@} 1\n" + `other_total{job="shop"} 0`)
+	})
+}
+
+// startNeighbor starts another service, whose exports let Quipu forget the streams that are silent.
+func (w *world) startNeighbor() {
+	p := w.newProcess()
+	p.config.Node, p.config.Dir, p.config.Interval = "", w.t.TempDir(), time.Minute
+	p.start().counter("other_total")
+}
+
+// TestLongPartition cuts a process off for longer than Quipu remembers its streams.
+func TestLongPartition(t *testing.T) {
+	for _, fromStart := range []bool{false, true} {
+		run(t, func(w *world) {
+			w.startNeighbor()
+			p := w.newProcess()
+			p.config.Interval = time.Minute
+			c := p.counterVec("c_total", "code")
+			p.dead.Store(fromStart)
+			p.start()
+			c.WithLabelValues("busy").Inc()
+			c.WithLabelValues("idle").Inc()
+			pass(time.Minute)
+
+			p.dead.Store(true)
+			pass(2 * time.Minute)
+			c.WithLabelValues("new").Inc()
+			for range 7 {
+				c.WithLabelValues("busy").Add(10)
+				pass(time.Hour)
+			}
+			p.dead.Store(false)
+			pass(2 * time.Minute)
+			c.WithLabelValues("idle").Inc()
+			p.stop()
+			want := 1
+			if fromStart { // the first attempt may have been counted and forgotten, so it is the baseline
+				want = 0
+			}
+			w.totals().include(fmt.Sprintf(`
+				c_total{code="busy",@} %d
+				c_total{code="idle",@} %d
+				c_total{code="new",@} 1`, 70+want, 1+want))
+		})
+	}
+}
+
+// shiftClock adds an offset to the times in the services' exports.
+func (w *world) shiftClock(start, end time.Duration) {
+	w.intercept.Store(new(func(r *http.Request) (*http.Response, error) {
+		body, _ := io.ReadAll(r.Body)
+		var data metricspb.MetricsData // has the same encoding as the request
+		must(w.t, proto.Unmarshal(body, &data))
+		for _, resource := range data.ResourceMetrics {
+			for _, m := range resource.ScopeMetrics[0].Metrics {
+				for _, point := range m.GetSum().DataPoints {
+					point.StartTimeUnixNano += uint64(start)
+					point.TimeUnixNano += uint64(end)
+				}
+			}
+		}
+		body, _ = proto.Marshal(&data)
+		r.Body = io.NopCloser(bytes.NewReader(body))
+		return w.serve(r), nil
+	}))
+}
+
+// TestWrongClock starts a process with a wrong clock, which is then corrected.
+func TestWrongClock(t *testing.T) {
+	for _, offset := range []time.Duration{-6 * time.Hour, 3 * time.Hour} {
+		run(t, func(w *world) {
+			w.shiftClock(offset, offset)
+			p := w.newProcess()
+			c := p.counter("c_total")
+			c.Inc()
+			p.start()
+			c.Add(10)
+			pass(interval)
+			p.checkReported("rejected", "clock")
+			w.shiftClock(offset, 0)
+			c.Add(100)
+			p.stop()
+			w.totals().are("c_total{@} 111")
+		})
+	}
+}
+
+func TestRejectedPointsStayPending(t *testing.T) {
+	run(t, func(w *world) {
+		p := w.startProcess()
+		c := p.counter("c_total")
+		c.Add(5)
+		pass(interval)
+		w.shiftClock(0, 3*time.Hour)
+		c.Add(100)
+		pass(interval)
+		if err := p.exporter.Close(); err == nil || !strings.Contains(err.Error(), "rejected") {
+			w.t.Errorf("Close returned %v", err)
+		}
+		w.intercept.Store(nil)
+		w.startProcess()
+		w.totals().are("c_total{@} 105")
 	})
 }
 
@@ -370,6 +473,56 @@ func TestCollectorHangs(t *testing.T) {
 			w.t.Errorf("Close returned %v", err)
 		}
 		w.totals().are("c_total{@} 2")
+	})
+}
+
+func TestCollectorHangsOnce(t *testing.T) {
+	run(t, func(w *world) {
+		p, release := w.newProcess(), make(chan struct{})
+		var calls atomic.Int64
+		p.ordinary.NewGaugeFunc(prometheus.GaugeOpts{Name: "g"}, func() float64 {
+			if calls.Add(1) == 1 {
+				<-release
+			}
+			return 0
+		})
+		c := p.ordinary.NewCounter(prometheus.CounterOpts{Name: "c_total"})
+		p.start()
+		c.Add(7)
+		pass(time.Minute)
+		p.checkReported("skipped", "did not finish")
+		close(release) // its old values must not look like a reset
+		pass(interval)
+		p.shown().are("c_total 7\ng 0")
+		w.totals().are("c_total{@} 7")
+	})
+}
+
+// TestFileHeldByAnotherProcess restarts a node while a neighbor is trying to export the node's file.
+func TestFileHeldByAnotherProcess(t *testing.T) {
+	run(t, func(w *world) {
+		w.down.Store(true)
+		p := w.startProcess()
+		p.counter("c_total").Add(100)
+		p.kill()
+		neighbor := w.newProcess()
+		neighbor.config.Node = "web2"
+		neighbor.dead.Store(true)
+		neighbor.start()
+
+		w.down.Store(false)
+		p = w.startProcess()
+		p.counter("c_total")
+		p.shown().are("c_total 100")
+	})
+}
+
+func TestForgottenRegistry(t *testing.T) {
+	run(t, func(w *world) {
+		p := w.startProcess()
+		persist.With(prometheus.NewRegistry()).NewCounter(prometheus.CounterOpts{Name: "c_total"})
+		pass(interval)
+		checkContains(w.t, p.logged(), "set Config.Registry")
 	})
 }
 

@@ -65,6 +65,8 @@ func TestSeriesAreHiddenUntilRestored(t *testing.T) {
 			w.t.Errorf("the scrape took %v", waited)
 		}
 		p.shown().include("quipu_persist_restored 0")
+		pass(3 * time.Second)
+		p.checkReported("restore", "/metrics omits counters and histograms")
 
 		w.down.Store(false)
 		pass(interval)
@@ -246,16 +248,14 @@ func TestHostileLabelValues(t *testing.T) {
 			c.WithLabelValues(path).Inc()
 		}
 		p.start()
-		if !strings.Contains(p.logged(), "starts from 0") {
-			w.t.Errorf("the log is %q", p.logged())
-		}
+		p.checkReported("restore", "starts from 0")
 		w.totals().are(`
 			c_total{@,path="a�"} 2
 			c_total{otel_metric_overflow="true"} 2`)
 	})
 }
 
-// constCollector reports the total of something outside the process.
+// constCollector reports the total of something outside the process. Its creation time is not precise.
 type constCollector struct {
 	value   *float64
 	created time.Time
@@ -265,8 +265,8 @@ func (constCollector) Describe(chan<- *prometheus.Desc) {}
 
 func (c constCollector) Collect(ch chan<- prometheus.Metric) {
 	ch <- prometheus.MustNewConstMetric(prometheus.NewDesc("plain_total", "", nil, nil), prometheus.CounterValue, *c.value)
-	ch <- prometheus.MustNewConstMetricWithCreatedTimestamp(
-		prometheus.NewDesc("dated_total", "", nil, nil), prometheus.CounterValue, *c.value, c.created)
+	ch <- prometheus.MustNewConstMetricWithCreatedTimestamp(prometheus.NewDesc("dated_total", "", nil, nil),
+		prometheus.CounterValue, *c.value, c.created.Add(rand.N(time.Second)))
 }
 
 func TestOutsideTotalsCountOnlyTheirGrowth(t *testing.T) {

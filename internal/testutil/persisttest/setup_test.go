@@ -184,8 +184,14 @@ func (p *process) checkReported(reason, text string) {
 	if n := p.shown().values[`quipu_persist_errors_total{reason="`+reason+`"}`]; n == "0" || n == "" {
 		p.t.Errorf("there are no errors with the reason %s", reason)
 	}
-	if log := p.logged(); !strings.Contains(log, "reason="+reason) || !strings.Contains(log, text) {
-		p.t.Errorf("the log lacks %q:\n%s", text, log)
+	checkContains(p.t, p.logged(), "reason="+reason)
+	checkContains(p.t, p.logged(), text)
+}
+
+func checkContains(t *testing.T, log, text string) {
+	t.Helper()
+	if !strings.Contains(log, text) {
+		t.Errorf("the log lacks %q:\n%s", text, log)
 	}
 }
 
