@@ -223,7 +223,7 @@ func testDashboardPrometheusServices(t *testing.T) {
 	waitForRows(b, "#routes", "/a|200|90|20 ms", "/a|500|10|20 ms")
 	waitForRows(b, "#hosts", "web1|90|0|0%|20 ms", "web2|10|10|100%|20 ms")
 	b.run(`location.hash = '#services?tenant=default&service=changed'`)
-	waitForRows(b, "#routes", "/a|(any)|–|20 ms", "/a|200|95|20 ms", "/a|503|5|–")
+	waitForRows(b, "#routes", "/a|(all)|50|20 ms", "/a|200|95|20 ms", "/a|503|5|–")
 }
 
 func testDashboardServiceHistory(t *testing.T) {

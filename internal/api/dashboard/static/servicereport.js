@@ -4,7 +4,7 @@ import {Chart} from './chart.js';
 import {conventionNames, groups, serviceLabel, total} from './conventions.js';
 import {$, element, linkCell, setChildren, setText} from './dom.js';
 import {
-  NONE, approximate, formatCompact, formatLatency, formatPercent, formatRate, formatValue, plural, printable,
+  approximate, formatCompact, formatLatency, formatPercent, formatRate, formatValue, plural, printable,
 } from './format.js';
 import {CHART_MINUTES, MINUTE_MS, RATE_MINUTES, isFailing, minuteOf, totalRate} from './minutes.js';
 import {STEPS, dateOf, periodsOf} from './periods.js';
@@ -189,7 +189,7 @@ function routeRows({label, tallies}) {
     const {status, outcome} = group[0];
     const tally = total(group);
     if (!tally.requests) { // the histogram has other labels than the counter
-      return [textCell(label), textCell(printable(status) || '(any)'), {text: NONE, sortKey: null}, latencyCell(tally)];
+      return [textCell(label), textCell(printable(status) || '(all)'), countCell(tally.timed), latencyCell(tally)];
     }
     return [
       textCell(label),
