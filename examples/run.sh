@@ -41,7 +41,8 @@ stop() {
 send_traffic() {
 	while sleep 0.1; do
 		for address in "$@"; do
-			curl --silent --max-time 5 "http://$address/prices/{coffee,tea,cocoa}" >/dev/null || true # cocoa gets a 404
+			# Cocoa gets a 404. The five requests do not divide by three, so each replica sees all of them.
+			curl --silent --max-time 5 "http://$address/prices/{coffee,cocoa}" >/dev/null || true
 			curl --silent --max-time 5 --request POST "http://$address/orders/{coffee,coffee,tea}" >/dev/null || true
 		done
 	done
@@ -113,5 +114,5 @@ while :; do
 			exit 1
 		fi
 	done
-	sleep 1
+	{ sleep 1; } 2>/dev/null # hides the shell's own message about a killed replica
 done
