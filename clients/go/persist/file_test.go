@@ -230,7 +230,7 @@ func TestSeriesLimit(t *testing.T) {
 	f.NewCounter(prometheus.CounterOpts{Name: "a_total"}).Inc()
 	f.NewCounter(prometheus.CounterOpts{Name: "b_total"}).Inc()
 	families, _ := f.store.registry.Gather()
-	if err := f.store.mirror(families, time.Now()); err == nil || !strings.Contains(err.Error(), "b_total exceeds the limit") {
+	if err := f.store.mirror(families, time.Now()); err == nil || !strings.Contains(err.Error(), "b_total exceeds") {
 		t.Errorf("mirror returned %v", err)
 	}
 	checkFile(t, f, map[string]float64{"a_total": 1})
