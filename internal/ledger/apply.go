@@ -5,6 +5,7 @@ import (
 	"math"
 	"math/bits"
 	"slices"
+	"strings"
 
 	"github.com/cespare/xxhash/v2"
 
@@ -398,7 +399,7 @@ func (sm *machine) unlinkName(t *tenant, index uint32) {
 	e := sm.cache.markDirty(index)
 	sm.cache.current.removals++
 	sm.cache.setExpiry(index, 0)
-	sm.cache.names.setState(e, nameState{})
+	sm.cache.setState(e, nameState{})
 	sm.countName(t, e, -1)
 	if !naming.IsHidden(sm.cache.names.name(e)) { // hidden names expire all the time, and would fail every IfAbsent
 		t.lastRemoval = sm.meta.opNumber
@@ -413,7 +414,7 @@ func (sm *machine) createName(t *tenant, index uint32, kind store.NameType) *cac
 		sm.meta.lastSetID++
 		s.set = sm.meta.lastSetID
 	}
-	sm.cache.names.setState(e, s)
+	sm.cache.setState(e, s)
 	sm.countName(t, e, 1)
 	return e
 }
@@ -552,6 +553,10 @@ func (sm *machine) applyOp(op *store.Op, hash uint64) store.Result {
 		// res already holds the result.
 	case store.OpGetPacked:
 		res.Reply = view.packed
+	case store.OpSetPacked:
+		value := strings.Clone(opts.Payload) // the payload is part of the batch's memory
+		sm.writePacked(op.Tenant, op.Name, value, 0 /* expireAt */)
+		res.Changed, res.Type, res.Revision, res.ExpireAt = true, store.TypePacked, sm.meta.opNumber, 0
 	case store.OpHasItem:
 		res.MemberExisted = view.exists && sm.item(&view, op.Member) != nil
 	case store.OpAdd:
@@ -631,6 +636,29 @@ func (sm *machine) writeCounter(
 		sm.removeName(v.tenant, v.index)
 		res.Type, res.ExpireAt = store.TypeNone, 0
 	}
+}
+
+// writePacked replaces a name with a packed value, or deletes it if value is empty. It adds the write to
+// the running checksum.
+func (sm *machine) writePacked(tenant, name, value string, expireAt int64) {
+	sm.mixChecksum(xxhash.Sum64String(name) + uint64(expireAt))
+	sm.mixChecksum(xxhash.Sum64String(value))
+
+	hash := store.Hash(tenant, name)
+	v := sm.prepareWrite(&store.Op{Tenant: tenant, Name: name}, hash, sm.lookup(tenant, name, hash))
+	if v.exists && (value == "" || v.kind != store.TypePacked) {
+		sm.removeName(v.tenant, v.index)
+		v.exists = false
+	}
+	if value == "" {
+		return
+	}
+	if !v.exists {
+		sm.createName(v.tenant, v.index, store.TypePacked)
+	}
+	e := sm.cache.markDirty(v.index)
+	sm.cache.setExpiry(v.index, expireAt)
+	sm.cache.setState(e, nameState{kind: store.TypePacked, packed: value, revision: sm.meta.opNumber, expireAt: expireAt})
 }
 
 func (sm *machine) applyExpire(v nameView, o *store.Options, res *store.Result) {

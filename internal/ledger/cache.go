@@ -243,11 +243,17 @@ func (c *cache) markDirty(index uint32) *cacheEntry {
 	e.generation = c.generation
 	e.flags &^= entryTracked
 	c.current.dirtyIndexes = append(c.current.dirtyIndexes, index)
-	c.current.bytes += dirtyNameBytes
+	c.current.bytes += dirtyNameBytes + c.names.packedBytes(e)
 	if e.longName != 0 {
 		c.current.bytes += int64(e.nameLen)
 	}
 	return e
+}
+
+// setState replaces the state of a name. The caller must have called markDirty.
+func (c *cache) setState(e *cacheEntry, s nameState) {
+	c.current.bytes += int64(len(s.packed)) - c.names.packedBytes(e)
+	c.names.setState(e, s)
 }
 
 // setExpiry changes a name's expiry, in its cache entry and in c.cachedExpiries. The caller must have called

@@ -530,6 +530,9 @@ func canStoreRecord(op *store.Op, ops uint64) bool {
 	if room := op.Value.Floor(); op.Kind == store.OpQuota && (room < 0 || room > store.MaxQuotaRoom) {
 		return false
 	}
+	if n := len(store.Payload(op)); op.Kind == store.OpSetPacked && (n == 0 || n > store.MaxPackedBytes) {
+		return false
+	}
 	o := op.Options
 	if o == nil {
 		return op.Kind != store.OpRename

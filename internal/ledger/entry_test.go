@@ -91,6 +91,7 @@ func seedEntries(f *testing.F) {
 		o := list.Op(kind, quipu.DefaultTenant, "x")
 		f.Add(AppendEntry(nil, &Entry{Type: EntryBatch, Batch: batchOf(o, o)}))
 	}
+	f.Add(AppendEntry(nil, &Entry{Type: EntryBatch, Batch: batchOf(packedOp("x", "value"), packedOp("x", "v"))}))
 	calls := batchOf(callOp("input", "x"),
 		effectsOp(quipu.CodeOK, op(store.OpAdd, "x", 1), itemOp(store.OpAddItem, "s", "i")))
 	f.Add(AppendEntry(nil, &Entry{Type: EntryBatch, Batch: calls, Evaluated: Position{4, 1, 7}}))

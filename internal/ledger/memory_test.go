@@ -38,6 +38,7 @@ func TestDirtyBytesEstimate(t *testing.T) {
 				op(store.OpSet, fmt.Sprint(long, i), 1, store.Options{Expiry: store.Expiry{Mode: store.ExpirySet, Ms: 1e6}}),
 			}
 		},
+		"packed values": func(i int) []store.Op { return []store.Op{packedOp(fmt.Sprint(i), long)} },
 		"tenants": func(i int) []store.Op {
 			o := op(store.OpSet, "x", 1)
 			o.Tenant = fmt.Sprint(long, i)
@@ -64,6 +65,25 @@ func TestDirtyBytesEstimate(t *testing.T) {
 				t.Errorf("got %d bytes per change, want at most twice the estimate of %d", actual/ops, estimate/ops)
 			}
 		})
+	}
+}
+
+func packedOp(name, value string) store.Op { return internalOp(store.OpSetPacked, name, value) }
+
+// TestDirtyBytesAfterRollback checks that a packed value that was rolled back does not count. Each
+// conflict would otherwise move the next checkpoint.
+func TestDirtyBytesAfterRollback(t *testing.T) {
+	tl := newTestLedger(t, pebblekv.Options{})
+	tl.exec(packedOp("p", strings.Repeat("v", 100)))
+	failing := op(store.OpSet, "absent", 1, store.Options{If: store.Precondition{Kind: store.IfExists}})
+	want := tl.cache.current.bytes
+	for _, size := range []int{1, 1000} {
+		b := batchOf(packedOp("p", strings.Repeat("v", size)), failing)
+		b.AddGroup(store.Group{Count: 2, AllOrNothing: true})
+		tl.apply(&Entry{Type: EntryBatch, Batch: b})
+		if got := tl.cache.current.bytes; got != want {
+			t.Errorf("after a rollback of %d bytes, the estimate is %d, want %d", size, got, want)
+		}
 	}
 }
 

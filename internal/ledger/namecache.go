@@ -271,6 +271,14 @@ func (c *nameCache) setState(e *cacheEntry, s nameState) {
 	}
 }
 
+// packedBytes returns the length of a name's packed value, or 0 if it has none.
+func (c *nameCache) packedBytes(e *cacheEntry) int64 {
+	if e.kind != store.TypePacked {
+		return 0
+	}
+	return int64(len(c.state(e).packed))
+}
+
 // replacePacked frees the value of an entryExtra.packed, and returns one for the new value.
 func (c *nameCache) replacePacked(old uint32, value string) uint32 {
 	if old != 0 {

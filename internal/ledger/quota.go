@@ -23,8 +23,8 @@ func (sm *machine) applyQuota(op *store.Op) store.Result {
 
 	d := quotarules.Decide(packedReader{sm, op.Tenant}, zone, sm.meta.time, op, sm.quotaDeferred)
 	sm.quotaDeferred = d.Code == store.CodeDeferred
-	for i := range d.Writes {
-		sm.writePacked(op.Tenant, &d.Writes[i])
+	for _, w := range d.Writes {
+		sm.writePacked(op.Tenant, w.Name, w.Value, w.ExpireAtMs)
 	}
 	if d.NewZone != "" {
 		for _, fix := range store.FixZoneOps(op.Tenant, d.NewZone) {
@@ -44,35 +44,6 @@ type packedReader struct {
 func (r packedReader) Get(name string) (value string, exists bool) {
 	v := r.sm.lookup(r.tenant, name, store.Hash(r.tenant, name))
 	return v.packed, v.exists
-}
-
-// writePacked replaces or deletes a name, and adds the write to the running checksum.
-func (sm *machine) writePacked(tenant string, w *quotarules.Write) {
-	sm.mixChecksum(xxhash.Sum64String(w.Name) + uint64(w.ExpireAtMs))
-	sm.mixChecksum(xxhash.Sum64String(w.Value))
-
-	hash := store.Hash(tenant, w.Name)
-	v := sm.prepareWrite(&store.Op{Tenant: tenant, Name: w.Name}, hash, sm.lookup(tenant, w.Name, hash))
-	if v.exists && (w.Value == "" || v.kind != store.TypePacked) {
-		sm.removeName(v.tenant, v.index)
-		v.exists = false
-	}
-	if w.Value == "" {
-		return
-	}
-	c := sm.cache
-	c.current.bytes += int64(len(w.Value))
-	if v.entry.generation == c.generation { // the old value has been counted
-		c.current.bytes -= int64(len(v.packed))
-	}
-	if !v.exists {
-		sm.createName(v.tenant, v.index, store.TypePacked)
-	}
-	e := c.markDirty(v.index)
-	c.setExpiry(v.index, w.ExpireAtMs)
-	c.names.setState(e, nameState{
-		kind: store.TypePacked, packed: w.Value, revision: sm.meta.opNumber, expireAt: w.ExpireAtMs,
-	})
 }
 
 // hasQuotaData is like hasOp for the data that the rules would use in the current state.

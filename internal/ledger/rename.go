@@ -27,7 +27,7 @@ func (sm *machine) rename(op *store.Op, source nameView, res *store.Result) {
 	moved.revision = sm.meta.opNumber
 	e := sm.cache.markDirty(target.index)
 	sm.cache.setExpiry(target.index, moved.expireAt)
-	sm.cache.names.setState(e, moved)
+	sm.cache.setState(e, moved)
 	sm.countName(t, e, 1)
 
 	sm.reportRemoval(res)

@@ -63,7 +63,7 @@ func (sm *machine) removeExpired() {
 		sm.applyOp(op, hash)
 		v := sm.lookup(op.Tenant, op.Name, hash)
 		if value := quotarules.Prune(op.Name, v.packed, sm.meta.time); value != v.packed {
-			sm.writePacked(op.Tenant, &quotarules.Write{Name: op.Name, Value: value, ExpireAtMs: v.expireAt})
+			sm.writePacked(op.Tenant, op.Name, value, v.expireAt)
 		}
 	}
 }

@@ -79,7 +79,7 @@ func (c *cache) rollBack(to *savepoint) {
 	for _, x := range slices.Backward(u.names[to.names:]) {
 		e := c.names.entry(x.index)
 		c.setExpiry(x.index, x.before.expireAt)
-		c.names.setState(e, x.before)
+		c.setState(e, x.before)
 	}
 	for _, x := range slices.Backward(u.tenants[to.tenants:]) {
 		x.tenant.tenantState = x.before

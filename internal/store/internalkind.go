@@ -29,14 +29,20 @@ const (
 	// OpGetPacked reads a TypePacked into Result.Reply. It is only for Reader.Read, because a batch
 	// reserves no space for the value.
 	OpGetPacked
+	// OpSetPacked sets a TypePacked to its payload, which has 1 to MaxPackedBytes bytes. It creates
+	// the name if necessary, and leaves it without an expiry.
+	OpSetPacked
 )
+
+// MaxPackedBytes limits the payload of OpSetPacked, and so the size of a page of packed values.
+const MaxPackedBytes = 4 << 10
 
 // MaxQuotaRoom is far more than any quota request needs.
 const MaxQuotaRoom = 1 << 20
 
 // IsInternal reports whether k is one of the internal kinds.
 func IsInternal(k Kind) bool {
-	return k == OpSweep || OpCall <= k && k <= OpGetPacked
+	return k == OpSweep || OpCall <= k && k <= OpSetPacked
 }
 
 // Payload returns the encoded arguments of an internal operation, or "" if it has none.

@@ -105,6 +105,7 @@ var kinds = [...]kindInfo{
 	OpAddCells:      {name: "addCells", on: TypeSums, creates: true, args: ArgName | ArgFieldList | ArgExpiry},
 	OpQuota:         {name: "quota", args: ArgName},
 	OpGetPacked:     {name: "getPacked", on: TypePacked, read: true, args: ArgName},
+	OpSetPacked:     {name: "setPacked", on: TypePacked, creates: true, args: ArgName},
 }
 
 // info returns the description of k, which is empty if k is invalid.
@@ -156,8 +157,8 @@ const (
 	// always equals their sum. Only OpAddCells adds to it. It accepts OpGetField and OpRemoveField,
 	// and can expire or be deleted, but it cannot be renamed or replaced.
 	TypeSums
-	// TypePacked holds a packed value: a short string that only OpQuota writes. Other operations can
-	// read or delete the name, but cannot rename it, replace it or change its expiry.
+	// TypePacked holds a packed value: a short string that only OpQuota and OpSetPacked write. Other
+	// operations can read or delete the name, but cannot rename it, replace it or change its expiry.
 	TypePacked
 )
 

@@ -576,7 +576,7 @@ func requiredKind(op *store.Op) store.NameType {
 		return store.TypeHash
 	case store.OpAddCells:
 		return store.TypeSums
-	case store.OpGetPacked:
+	case store.OpGetPacked, store.OpSetPacked:
 		return store.TypePacked
 	case store.OpSet:
 		if op.Options == nil || !op.Options.Replace {
@@ -632,6 +632,11 @@ func (m *Model) applyOp(op *store.Op) store.Result {
 		return res
 	case store.OpGetPacked:
 		res.Reply, _ = tx{m, op.Tenant}.Get(op.Name)
+		return res
+	case store.OpSetPacked:
+		e = &entry{kind: store.TypePacked, packed: strings.Clone(o.Payload), revision: m.opNumber}
+		m.prepareWrite(op.Tenant, op.Name).names[strings.Clone(op.Name)] = e
+		res.Changed, res.Type, res.Revision, res.ExpireAt = true, e.kind, e.revision, 0
 		return res
 	case store.OpHasItem, store.OpGetField:
 		res.MemberExisted = e != nil && m.hasItem(op, e)

@@ -194,6 +194,9 @@ func (s *simulation) randomOp(kinds ...store.Kind) store.Op {
 			list.Add(fmt.Append(nil, s.intn(100)), store.Cell{Index: uint16(s.intn(3)), Value: quipu.Int(1)})
 		}
 		return list.Op(op.Kind, op.Tenant, op.Kind.String())
+	case store.OpSetPacked:
+		op.Name = fmt.Sprint("p", s.intn(3))
+		store.SetPayload(&op, fmt.Sprint(s.intn(1000)))
 	}
 	return op
 }
@@ -218,7 +221,7 @@ func (s *simulation) randomBatch(ids *store.IDSource, earlier *[]store.Op) *stor
 		ops = append(ops, op)
 	}
 	if s.intn(3) == 0 {
-		ops = append(ops, s.randomOp(store.OpAddCells, store.OpInsertFields))
+		ops = append(ops, s.randomOp(store.OpAddCells, store.OpInsertFields, store.OpSetPacked))
 	}
 	return batchOf(ops...)
 }

@@ -27,7 +27,7 @@ func (s *Sim) check() error {
 				s.nodes[0].name, first.Checksum, first.LastOpNumber, n.name, st.Checksum, st.LastOpNumber)
 		}
 		errs = append(errs, n.checkNameLimit(), n.checkEvents(s.clients.eventSum), n.checkSubjects(&s.clients.subjectSums))
-		errs = append(errs, n.checkQuotas(&s.clients.quotas))
+		errs = append(errs, n.checkPackedRecords(s.clients.packedRecords), n.checkQuotas(&s.clients.quotas))
 		for i, name := range s.clients.hotNames {
 			results := make([]store.Result, 1)
 			reader, _ := n.proc.store.Stale()

@@ -32,6 +32,7 @@ type clients struct {
 	acks               []ackedWrite
 	eventSum           quipu.Decimal // of all events that were sent
 	subjectSums        subjectSums
+	packedRecords      int // the number of events that have one
 	quotas             quotaHistory
 }
 

@@ -24,6 +24,9 @@ const eventIDs = naming.HiddenPrefix + "ids"
 // eventSubjects holds packed sums. Each event adds eventValue to one hour of its subject.
 const eventSubjects = naming.HiddenPrefix + "subjects"
 
+// eventRecords starts the names of packed values that record an event. The rest of such a name is its value.
+const eventRecords = naming.HiddenPrefix + "packed/"
+
 // subjectSums holds the sums of all events that were sent, by subject and hour.
 type subjectSums [8][24]quipu.Decimal
 
@@ -71,6 +74,13 @@ func (s *Sim) exerciseEvent(client int, next func()) {
 	case 2:
 		ops = append(ops, ids.Op(store.OpRequireAbsent, eventTenant, eventIDs))
 		record = store.Op{Kind: store.OpSetField, Tenant: eventTenant, Name: eventIDs, Member: id}
+	case 3: // a duplicate fails between two writes of a packed value
+		s.clients.packedRecords++
+		set := store.Op{Kind: store.OpSetPacked, Tenant: eventTenant, Name: eventRecords + id}
+		store.SetPayload(&set, "rolled back")
+		ops = append(ops, set, record)
+		record = set
+		store.SetPayload(&record, id)
 	}
 	ops = append(ops, record) // last, so that a duplicate needs a rollback
 
@@ -113,6 +123,19 @@ func (n *node) checkEvents(want quipu.Decimal) error {
 		return fmt.Errorf("%s has the fields %+v in tenant %s, want a sum of %v", n.name, page.Entries, eventTenant, want)
 	}
 	return nil
+}
+
+// checkPackedRecords returns an error unless the node's replica has want packed records, each with its value.
+func (n *node) checkPackedRecords(want int) error {
+	reader, _ := n.proc.store.Stale()
+	page, err := reader.List(context.Background(), store.ListRequest{
+		Target: store.ListHiddenNames, Tenant: eventTenant, Prefix: eventRecords, Limit: want + 1,
+	})
+	isWrong := func(e store.ListEntry) bool { return e.Name != eventRecords+e.Packed }
+	if err == nil && (len(page.Entries) != want || slices.ContainsFunc(page.Entries, isWrong)) {
+		return fmt.Errorf("%s has the packed records %+v, want %d with their IDs", n.name, page.Entries, want)
+	}
+	return err
 }
 
 // checkSubjects returns an error unless the node's replica has exactly the given sums.

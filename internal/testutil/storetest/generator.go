@@ -71,7 +71,13 @@ func (g *Generator) Op() store.Op {
 	if g.Quotas && rng.IntN(40) == 0 {
 		op.Name = g.packedName()
 	}
-	switch n := rng.IntN(155); {
+	switch n := rng.IntN(163); {
+	case n >= 155:
+		op.Kind = store.OpSetPacked
+		store.SetPayload(&op, pick(rng, packedValues))
+		if rng.IntN(4) > 0 {
+			op.Name = pick(rng, packedNames)
+		}
 	case n >= 140:
 		op = g.addCellsOp(op.Tenant, op.Name)
 	case n >= 130:
@@ -117,6 +123,12 @@ func (g *Generator) Op() store.Op {
 	g.addOptions(&op)
 	return op
 }
+
+// packedNames are the names that most OpSetPacked operations use, so that they seldom block a counter.
+var (
+	packedNames  = []string{"n0", "n1", naming.HiddenPrefix + "n0"}
+	packedValues = []string{"a", "\x00\xff", strings.Repeat("v", 300)}
+)
 
 // hashNames are the names that most field operations and renames use, so that hashes live long enough to be moved.
 var hashNames = []string{"h1", "h2", "s1"}

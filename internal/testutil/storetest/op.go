@@ -88,6 +88,12 @@ func withTTL(ms int64) option { return withExpiry(store.Expiry{Mode: store.Expir
 
 func removeExpiry() option { return withExpiry(store.Expiry{Mode: store.ExpiryRemove}) }
 
+func setPacked(name, value string, opts ...option) store.Op {
+	o := op(store.OpSetPacked, name, opts...)
+	store.SetPayload(&o, value)
+	return o
+}
+
 // sampleOp returns a valid operation of kind k.
 func sampleOp(k store.Kind, name string, opts ...option) store.Op {
 	o := op(k, name, opts...)
@@ -100,6 +106,8 @@ func sampleOp(k store.Kind, name string, opts ...option) store.Op {
 		return listOp(k, name, []entry{{"j", 1, 3}, {"i", 2, 4}}, opts...)
 	case store.OpQuota:
 		return quotaOp(QuotaRequest(quotarules.Consume, 3, forever, name), opts...)
+	case store.OpSetPacked:
+		return setPacked(name, "value", opts...)
 	case store.OpRename:
 		o.Options = cmp.Or(o.Options, new(store.Options))
 		o.Options.NewName = "renamed"

@@ -163,7 +163,9 @@ func testRevisions(h *harness) {
 
 // kinds returns the kinds that a batch can have, except calls, which have their own cases.
 func kinds() []store.Kind {
-	all := []store.Kind{store.OpSweep, store.OpInsertFields, store.OpRequireAbsent, store.OpAddCells, store.OpQuota}
+	all := []store.Kind{
+		store.OpSweep, store.OpInsertFields, store.OpRequireAbsent, store.OpAddCells, store.OpQuota, store.OpSetPacked,
+	}
 	for k := store.Kind(1); k.Valid(); k++ {
 		all = append(all, k)
 	}
@@ -258,6 +260,7 @@ var initialStates = []func(name string) []store.Op{
 	func(name string) []store.Op { return []store.Op{addItem(name, "i"), addItem(name, "j")} },
 	func(name string) []store.Op { return []store.Op{setField(name, "i", 5)} },
 	func(name string) []store.Op { return []store.Op{addCells(name, entry{"i", 2, 5})} },
+	func(name string) []store.Op { return []store.Op{setPacked(name, "old")} },
 }
 
 // numPreconditions is the number of variants in setPrecondition. Variant 0 is no precondition.

@@ -204,7 +204,7 @@ func testPackedValues(h *harness) {
 		{rename("c", name), wrongKind, 7, 7, none},
 	}
 	for _, k := range kinds() {
-		if k.NameType() != store.TypeNone {
+		if t := k.NameType(); t != store.TypeNone && t != store.TypePacked {
 			steps = append(steps, step{sampleOp(k, name), wrongKind, 0, 0, none})
 		}
 	}
@@ -215,5 +215,29 @@ func testPackedValues(h *harness) {
 	h.expectQuota(h.doOne(consume), quotarules.Damaged, 0, 0)
 	h.doOne(deleteOp(name))
 	h.expectQuota(h.doOne(consume), quotarules.Applied, 3, 0)
+	h.checkState(quipu.DefaultTenant)
+}
+
+// testSetPacked checks that a packed value is replaced as a whole, only if its group commits, and
+// that it survives a restart.
+func testSetPacked(h *harness) {
+	expect := func(want string) {
+		h.Helper()
+		if got := h.checkRead(op(store.OpGetPacked, "p"))[0].Reply; got != want {
+			h.Errorf("got the value %q, want %q", got, want)
+		}
+	}
+	longest := strings.Repeat("\x00\xff", store.MaxPackedBytes/2)
+	first := h.doOne(setPacked("p", longest))
+	h.subject.Restart()
+	expect(longest)
+
+	guarded := setPacked("p", "short")
+	guarded.Options.If = store.Precondition{Kind: store.IfRevision, Revision: first.Revision}
+	h.submitAndCompare(addGroup(newBatch(), store.Group{AllOrNothing: true}, guarded, guarded))
+	expect(longest)
+	h.doOne(guarded)
+	h.subject.Restart()
+	expect("short")
 	h.checkState(quipu.DefaultTenant)
 }

@@ -115,6 +115,7 @@ var cases = []struct {
 	{"quotas", testQuotas},
 	{"deferred quota requests", testQuotaDeferrals},
 	{"packed values", testPackedValues},
+	{"set packed", testSetPacked},
 	{"rename", testRename},
 	{"calls", testCalls},
 	{"calls with request IDs", testCallIDs},
