@@ -80,6 +80,8 @@ const (
 	MaxClockSkew = 2 * time.Hour
 	// MinuteRetention is how long the history of a minute is kept. Only request metrics have one.
 	MinuteRetention = 2 * time.Hour
+	// ServiceRetention is how long the time of a service's last point is kept. It exceeds the dashboard's longest range.
+	ServiceRetention = 32 * 24 * time.Hour
 	// HourlyRetention is how long the usage history of an hour is kept after the end of the month of its last write.
 	HourlyRetention = 90 * 24 * time.Hour
 	// DailyRetention is like HourlyRetention for a day or a month.

@@ -40,6 +40,11 @@ var (
 		isStatus:     isGRPCStatus,
 		errorLabel:   "error_type",
 	}
+	// See https://github.com/grpc/proposal/blob/master/A66-otel-stats.md.
+	grpcPlugin = &Convention{
+		statusLabels: []string{"grpc_status"},
+		isStatus:     isGRPCStatus,
+	}
 	micrometer = &Convention{
 		statusLabels: []string{"status"},
 		isStatus:     isHTTPStatus,
@@ -56,6 +61,7 @@ const requestCounter = "http_requests_total"
 
 // conventions holds the histograms.
 var conventions = map[string]*Convention{
+	"grpc_server_call_duration_seconds":         grpcPlugin,
 	"http_request_duration_seconds":             prometheus,
 	"http_server_request_duration_seconds":      otelHTTP,
 	"http_server_request_duration_milliseconds": otelHTTP,
@@ -155,4 +161,33 @@ func MinuteSeries(series string) string {
 	_, labels, _ := quipu.ParseSeries(series)
 	buf := append(make([]byte, 0, quipu.MaxNameBytes), metric...)
 	return string(quipu.AppendLabels(buf, c.Reduce(labels)))
+}
+
+// The buckets of a request metric have minute and hour rollups by service, from which percentiles follow. Unlike the
+// series of the same name, such a rollup is not cumulative: it counts only the requests in its own bucket.
+const (
+	bucketSuffix = "_bucket"
+	// BoundLabel holds the upper bound of a bucket.
+	BoundLabel = "le"
+	// AboveLabel holds the lower bound of the bucket +Inf. Other buckets do not have it.
+	AboveLabel = "above"
+)
+
+// IsRequestBuckets reports whether metric is that of a request metric's buckets.
+func IsRequestBuckets(metric string) bool {
+	histogram, ok := strings.CutSuffix(metric, bucketSuffix)
+	return ok && conventions[histogram] != nil
+}
+
+// BucketSeries returns the canonical series whose rollups count a bucket of a histogram. service is
+// either empty or the label job in canonical form, such as {job="shop"}. above is empty for a finite bound.
+func BucketSeries(histogram, service, bound, above string) string {
+	if above != "" {
+		above = AboveLabel + `="` + above + `",`
+	}
+	job, comma := "", ""
+	if service != "" {
+		job, comma = service[1:len(service)-1], ","
+	}
+	return histogram + bucketSuffix + "{" + above + job + comma + BoundLabel + `="` + bound + `"}`
 }

@@ -66,8 +66,8 @@ type targetsKey struct {
 	quarter int64
 }
 
-// AddEvent is like Add followed by AddHistory. If subject is not empty, it also adds delta to that
-// subject's history.
+// AddEvent is like Add followed by AddHistory, and by AddToMinute for a request metric. If subject is not
+// empty, it also adds delta to that subject's history.
 func (t *Tally) AddEvent(series, subject string, at time.Time, delta quipu.Decimal) {
 	targets := t.targetsOf(series, at)
 	for j, i := range targets.adds {
@@ -75,7 +75,9 @@ func (t *Tally) AddEvent(series, subject string, at time.Time, delta quipu.Decim
 			targets.adds[j] = t.appendAdd(t.ops[i].Name, delta, t.ops[i].Options)
 		}
 	}
-	t.addToMinute(targets.minuteSeries, at, delta)
+	if targets.minuteSeries != "" {
+		t.AddToMinute(targets.minuteSeries, at, delta)
+	}
 	if subject == "" {
 		return
 	}

@@ -78,6 +78,15 @@ func (t *Tally) Add(name string, delta quipu.Decimal) {
 	}
 }
 
+var ifExists = &store.Options{If: store.Precondition{Kind: store.IfExists}}
+
+// AddToExisting is like Add, but makes the commit fail if the counter does not exist.
+func (t *Tally) AddToExisting(name string, delta quipu.Decimal) {
+	if i, ok := t.index[name]; !ok || !t.merge(i, delta) {
+		t.appendAdd(name, delta, ifExists)
+	}
+}
+
 // AddItem adds an item to a set, without history.
 func (t *Tally) AddItem(name, item string) {
 	if key := [2]string{name, item}; !t.items[key] {
@@ -86,32 +95,38 @@ func (t *Tally) AddItem(name, item string) {
 	}
 }
 
-// AddHistory adds delta to the rollups of a series, whose name must be canonical. It does not change
+// AddHistory adds delta to the hour and the day of a series, whose name must be canonical. It does not change
 // the series' total. at must not be in a closed period.
 func (t *Tally) AddHistory(series string, at time.Time, delta quipu.Decimal) {
 	t.eachRollup(series, "", store.TypeCounter, at, func(name []byte, expiry *store.Options) {
 		t.addToRollup(name, delta, expiry)
 	})
-	t.addToMinute(MinuteSeries(series), at, delta)
 }
 
-// addToMinute adds delta to a minute rollup of a result of MinuteSeries, unless that is empty.
-func (t *Tally) addToMinute(series string, at time.Time, delta quipu.Decimal) {
-	if series == "" {
-		return
-	}
+// AddToHour is like AddHistory, but omits the day. series must be a result of BucketSeries.
+func (t *Tally) AddToHour(series string, at time.Time, delta quipu.Decimal) {
+	t.moveTo(at)
+	t.addToPeriod(series, Hour, delta)
+}
+
+// AddToMinute adds delta to a minute of a result of MinuteSeries or BucketSeries, unless that minute has expired.
+func (t *Tally) AddToMinute(series string, at time.Time, delta quipu.Decimal) {
 	t.moveTo(at)
 	minute := &t.periods[Minute]
 	if minute.moveTo(at, Minute, t.calendar.Location) {
 		t.options[Minute] = keepUntil(minute.end.Add(limit.MinuteRetention))
 	}
-	if t.options[Minute].Expiry.Ms <= t.calendar.Now.UnixMilli() {
-		return
+	if t.options[Minute].Expiry.Ms > t.calendar.Now.UnixMilli() {
+		t.addToPeriod(series, Minute, delta)
 	}
+}
+
+// addToPeriod adds delta to the rollup of a series in t.periods[step].
+func (t *Tally) addToPeriod(series string, step Step, delta quipu.Decimal) {
 	metric, _, _ := strings.Cut(series, "{")
-	b := Rollup{Metric: metric, Kind: store.TypeCounter, Step: Minute, Labels: series[len(metric):]}
-	t.name = b.appendName(t.name[:0], t.periods[Minute.Parent()].formatted, minute.formatted)
-	t.addToRollup(t.name, delta, t.options[Minute])
+	b := Rollup{Metric: metric, Kind: store.TypeCounter, Step: step, Labels: series[len(metric):]}
+	t.name = b.appendName(t.name[:0], t.periods[step.Parent()].formatted, t.periods[step].formatted)
+	t.addToRollup(t.name, delta, t.options[step])
 }
 
 func (t *Tally) addToRollup(name []byte, delta quipu.Decimal, expiry *store.Options) (position int) {

@@ -105,6 +105,7 @@ var accessCases = map[string][]accessCase{
 	"postEvents":         {{allowed: authtest.Writers}},
 	"getUsage":           {{allowed: authtest.Readers}},
 	"listUsageNames":     {{allowed: authtest.Readers}},
+	"listServices":       {{allowed: authtest.Readers}},
 	"closeUsage":         {{allowed: authtest.TenantAdmins}},
 	"eraseSubject":       {{allowed: authtest.TenantAdmins}},
 	"getTimeZone":        {{allowed: authtest.Readers}},

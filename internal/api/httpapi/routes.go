@@ -111,6 +111,7 @@ func (s *Server) routeTable() []route {
 		quotaAPI{executor: e, quotas: quota.NewService(e.backend, &cfg.Metering)}.routes(),
 		scrapeAPI{executor: e, markers: cfg.Backend}.routes(),
 		otlpAPI{receiver: s.otlp, limits: cfg.Limits, gate: e.gate}.routes(),
+		serviceAPI{executor: e}.routes(),
 		statusAPI{
 			gatekeeper: s.gatekeeper, ready: cfg.Ready, status: cfg.Status,
 			cluster: cfg.Cluster, readOnly: cfg.ReadOnly,

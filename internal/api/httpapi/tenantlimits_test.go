@@ -40,6 +40,7 @@ func TestRateLimit(t *testing.T) {
 		{"POST", "/v1/tenants/a/events", `{"events":[{"id":"1","name":"c"},{"id":"2","name":"c"}]}`, "2"},
 		{"GET", "/v1/tenants/a/usage?name=c", "", "1"},
 		{"GET", "/v1/tenants/a/usage/names", "", "1"},
+		{"GET", "/v1/tenants/a/services", "", "1"},
 		{"PUT", "/v1/tenants/a/usage/closed", `{"before":"1999-01-01"}`, "1"},
 		{"DELETE", "/v1/tenants/a/subjects/ann", "", "1"},
 		{"GET", "/v1/tenants/a/time-zone", "", "1"},

@@ -26,34 +26,48 @@ func maxStateOpBytes(tenant string) int {
 	return withOptions + len(tenant) + nameAndItemBytes
 }
 
+// longerName is the extra length of an overflow series' name, or of a rollup's name.
+const longerName = 36
+
 // maxEncodedBytes bounds the encoded size that the last of points adds to an atomic group.
 func maxEncodedBytes(tenant string, points []point) int {
-	const longerName = 36 // the extra length of an overflow series' name, or of a rollup's name
 	p, previous := &points[len(points)-1], &point{metric: &metric{}}
 	if len(points) > 1 {
 		previous = &points[len(points)-2]
 	}
 	size, stateOps := 0, 1
 	for i := range p.outputs {
-		opBytes := withOptions + len(tenant) + len(p.outputs[i].name) + longerName
+		opBytes := withOptions + len(tenant) + p.nameBytes(&p.outputs[i]) + longerName
 		size += opBytes
 		if hasHistory(i) {
 			size += p.metric.hiddenOpsPerSeries() * (opBytes + longerName)
 		}
 	}
-	if p.hasBuckets() { // see useUnion
+	if p.hasBuckets() { // see useUnion and guardNewBuckets
 		size += len(tenant) + len(p.samples[countSample].name) + longerName
 		if p.metric != previous.metric {
 			stateOps += 2
 		}
 	}
-	if !p.metric.isDelta {
-		stateOps += len(p.samples)
+	sameService := len(points) > 1 && p.service == previous.service
+	if !sameService { // see service.appendOps
+		size += 2 * (maxStateOpBytes(tenant) + len(p.service))
+	}
+	sameMinute := p.time/int64(time.Minute) == previous.time/int64(time.Minute)
+	if !sameService || !sameMinute || p.metric != previous.metric || p.bounds != previous.bounds {
+		size += bucketHistoryBytes(tenant, p) // otherwise, the points share these rollups
+	}
+	switch {
+	case p.metric.isDelta:
+	case p.hasBuckets(): // the stream may keep the buckets of another point
+		size += maxStateBytes(maxSamples)
+	default:
+		size += maxStateBytes(len(p.samples))
 	}
 	switch { // see senderOps
 	case p.metric.isDelta || p.start == 0:
 	case p.metric.resource != previous.metric.resource || previous.metric.isDelta || previous.start == 0:
-		stateOps += 3
+		stateOps += 1 + len(senderSuffixes)
 	case p.start != previous.start:
 		stateOps++
 	}
@@ -69,8 +83,9 @@ type batch struct {
 	points  []point
 	// full holds the series whose rollups would overflow. Only a failed commit reveals them.
 	full map[string]bool
-	// readHashes is false at first, because duplicates are rare and the commit detects them.
-	readHashes bool
+	// careful is false at first. The batch then reads neither the hashes of delta points nor most series, because
+	// duplicates and deleted series are rare, and the commit detects them.
+	careful bool
 	attempt
 }
 
@@ -80,9 +95,11 @@ type attempt struct {
 	now                          int64
 	horizon, mark, sweepPosition store.Result
 	streamCount                  int64
-	senders                      map[string]*sender // by ID
-	unions                       map[string]*union  // by metric name
-	counted                      map[string]bool    // for delta points, by point.id
+	streams                      []*stream
+	senders                      map[string]*sender  // by ID
+	services                     map[string]*service // by point.service
+	unions                       map[string]*union   // by metric name
+	counted                      map[string]bool     // for delta points, by point.id
 	seriesTable
 	capacity      capacity
 	allowanceFull bool // a point did not get an overflow series of its service
@@ -109,28 +126,28 @@ func (b *batch) run(ctx context.Context) error {
 	for range maxAttempts {
 		err := b.try(ctx)
 		if err == nil {
-			b.logFailure("check for shared start times", b.warnOfSharedStarts(ctx))
-			b.logFailure("delete expired state", b.sweep(ctx))
+			b.logFailure(b.tenant, "check for shared start times", b.warnOfSharedStarts(ctx))
+			b.logFailure(b.tenant, "delete expired state", b.sweep(ctx))
 			return nil
 		}
 		if !errors.Is(err, errRetry) && !errors.Is(err, quipu.ErrPrecondition) {
 			return err
 		}
-		b.readHashes = true
+		b.careful = true
 	}
 	return &quipu.Error{
 		Code: quipu.CodeBusy, Message: "too many concurrent requests write the same streams; nothing was applied",
 	}
 }
 
-// logFailure logs the error of a task that follows the commit. The sender has no use for that error,
+// logFailure logs the error of a task that follows a commit. The sender has no use for that error,
 // because its points are counted. A conflict with a concurrent write is not a failure.
-func (b *batch) logFailure(task string, err error) {
+func (r *Receiver) logFailure(tenant, task string, err error) {
 	if err == nil || errors.Is(err, quipu.ErrPrecondition) {
 		return
 	}
-	if b.logLimiter.Allow(b.cfg.Now(), b.tenant, task) {
-		b.cfg.Logger.Warn("OTLP maintenance failed", "tenant", b.tenant, "task", task, "error", err)
+	if r.logLimiter.Allow(r.cfg.Now(), tenant, task) {
+		r.cfg.Logger.Warn("OTLP maintenance failed", "tenant", tenant, "task", task, "error", err)
 	}
 }
 
@@ -150,27 +167,30 @@ func (b *batch) try(ctx context.Context) (err error) {
 			return err
 		}
 	}
-	for _, read := range []func(context.Context) error{b.readSenders, b.fillBuckets, b.readCapacity} {
-		if err := read(ctx); err != nil {
-			return err
-		}
+	if err := b.fillBuckets(ctx); err != nil {
+		return err
+	}
+	b.scheduleSeries()
+	if err := b.readSenders(ctx); err != nil { // also reads the series
+		return err
+	}
+	if err := b.readCapacity(ctx); err != nil {
+		return err
 	}
 	b.tally = metering.NewTally(b.calendar, &b.cfg.Metering)
-	counters := len(b.series)
-	for i := range b.points {
-		counters += b.points[i].maxRollups()
-	}
-	b.tally.Reserve(counters)
+	b.tally.Reserve(b.estimateCounters())
 	for i := range b.points {
 		p := &b.points[i]
 		if i > len(b.points)/2 && p.stream != nil && !p.stream.known && p.mayBeNew() && !p.joinsRunningProcess() {
 			b.points = b.points[:i] // the next batch may have the streams that continue
 			break
 		}
-		p.outcome = b.plan(p)
+		if p.outcome = b.plan(p); !p.outcome.IsRejection() {
+			b.noteService(p)
+		}
 		p.warnings[AnonymousDuplicate] = p.outcome == Duplicate && !p.metric.resource.hasInstanceID &&
 			p.samples[countSample].value.Sign() > 0
-		if p.metric.isDelta && p.outcome >= SeriesLimit && !b.readHashes {
+		if p.metric.isDelta && p.outcome >= SeriesLimit && !b.careful {
 			return errRetry // the point may be a duplicate, which is not a rejection
 		}
 	}
@@ -192,34 +212,28 @@ func (b *batch) prepare(ctx context.Context, ops []store.Op) error {
 	return errRetry
 }
 
-// maxOps estimates the number of operations in the read, and in the commit.
-func (b *batch) maxOps() int {
-	n := 8
+// estimateCounters estimates the number of counters that the batch changes.
+func (b *batch) estimateCounters() (n int) {
 	for i := range b.points {
 		p := &b.points[i]
-		n += 1 + len(p.samples) + p.maxRollups()
-		if !p.metric.isDelta {
-			n += len(p.samples)
+		if s := p.stream; s == nil || s.value(countSample) != p.samples[countSample].value {
+			n += len(p.outputs) + rollupsPerSeries*min(len(p.samples), firstBucketSample)
 		}
 	}
 	return n
 }
 
-// read loads the state of the tenant, the points and their series, as of one point in time.
+// read loads the state of the tenant and of the points, as of one point in time.
 func (b *batch) read(ctx context.Context) error {
-	ops := make([]store.Op, 0, b.maxOps())
-	b.ops = ops // the commit reuses the memory
-	stat := func(name string) { ops = append(ops, store.Op{Kind: store.OpStat, Tenant: b.tenant, Name: name}) }
 	var reads readSet
 	var streamCount store.Result
 	reads.stat(horizonName, &b.horizon)
 	reads.stat(markName, &b.mark)
 	reads.stat(sweepName, &b.sweepPosition)
 	reads.stat(streamsName, &streamCount)
-	b.counted = make(map[string]bool, len(b.points))
-	b.series = make(map[string]*series, len(b.points)*len(b.points[0].samples))
-	b.senders, b.unions = make(map[string]*sender), make(map[string]*union)
-	var streams []*stream
+	b.counted, b.series = make(map[string]bool), make(map[string]*series)
+	b.senders, b.services, b.unions = make(map[string]*sender), make(map[string]*service), make(map[string]*union)
+	ops := make([]store.Op, 0, len(b.points)+16) // first those of the streams
 	byID := make(map[string]*stream, len(b.points))
 	for i := range b.points {
 		p := &b.points[i]
@@ -227,33 +241,29 @@ func (b *batch) read(ctx context.Context) error {
 		for _, w := range []Warning{BoundLimit, UnverifiedStart, Overflow, ClockSkew} {
 			p.warnings[w] = false // an earlier attempt may have set it
 		}
-		b.resolve(p, p.preferred)
 		if name := p.metric.name; p.hasBuckets() && b.unions[name] == nil {
 			u := &union{name: unionPrefix + strconv.FormatUint(xxhash.Sum64String(name), 16)}
 			b.unions[name] = u
 			reads.stat(u.name, &u.header)
 		}
+		if b.services[p.service] == nil {
+			b.services[p.service] = new(service)
+			reads.stat(lastPointPrefix+p.service, &b.services[p.service].record)
+		}
 		if p.metric.isDelta {
+			if !b.assumesSeries(p) {
+				b.resolve(p, p.preferred) // this read includes its series, which saves another
+			}
 			continue
 		}
-		s := byID[p.id]
-		if s == nil {
-			s = b.newStream(p, &reads)
-			byID[p.id], streams = s, append(streams, s)
-		}
-		p.stream = s
-		for j := len(s.values); j < len(p.samples); j++ { // the points of a stream can have different bounds
-			s.values = append(s.values, streamValue{name: valueName(p.id, j)})
-		}
-	}
-	for _, s := range streams {
-		stat(s.timeName)
-		for j := range s.values {
-			stat(s.values[j].name)
+		if p.stream = byID[p.id]; p.stream == nil {
+			p.stream = b.newStream(p, &reads)
+			byID[p.id], b.streams = p.stream, append(b.streams, p.stream)
+			ops = append(ops, store.Op{Kind: store.OpGetPacked, Tenant: b.tenant, Name: p.stream.name})
 		}
 	}
 	for i := range b.points {
-		if p := &b.points[i]; p.metric.isDelta && b.readHashes {
+		if p := &b.points[i]; p.metric.isDelta && b.careful {
 			ops = append(ops, store.Op{Kind: store.OpHasItem, Tenant: b.tenant, Name: b.sliceOf(p.time), Member: p.id})
 		}
 	}
@@ -266,39 +276,47 @@ func (b *batch) read(ctx context.Context) error {
 	if b.now = b.horizon.Now * int64(time.Millisecond); !b.horizon.Existed {
 		b.horizon.Value = quipu.Int(max(b.now-int64(b.cfg.Metering.OTLP.Retention), 1))
 	}
-	next := 0
-	for _, s := range streams {
-		s.guard, s.known, s.time = unchanged(&results[next]), results[next].Existed, results[next].Value.Floor()
-		s.layout = parseLayout(results[next].Value.Fraction())
-		for j := range s.values {
-			next++
-			s.values[j].value, s.values[j].stored = results[next].Value, results[next].Existed
+	for i := len(b.streams); i < len(ops); i++ {
+		if results[i].MemberExisted {
+			b.counted[ops[i].Member] = true
 		}
-		next++
 	}
-	for ; next < len(ops); next++ {
-		if results[next].MemberExisted {
-			b.counted[ops[next].Member] = true
+	return b.decodeStates(results)
+}
+
+// decodeStates sets the state of the senders, and of the streams from the first of results.
+func (b *batch) decodeStates(results []store.Result) (err error) {
+	for i, s := range b.streams {
+		s.guard, s.known = unchanged(&results[i]), results[i].Existed
+		if s.state, err = readState(s.name, &results[i]); err != nil {
+			return err
+		}
+	}
+	for _, s := range b.senders {
+		s.pace = pace{last: s.lastPoint.Value.Floor(), resumed: s.resumed.Value.Floor()}
+		if s.stored, err = readState(timePrefix+s.id, &s.record); err != nil {
+			return err
 		}
 	}
 	return nil
 }
 
-// newStream returns the stream of p, without its state. It schedules the read of the sender's record.
+// newStream returns the stream of p, without its state. It schedules the reads of the sender's state.
 func (b *batch) newStream(p *point, reads *readSet) *stream {
-	s := &stream{values: make([]streamValue, 0, len(p.samples))}
 	if p.start == 0 {
-		s.timeName = timePrefix + p.id
-		return s
+		return &stream{name: timePrefix + p.id}
 	}
 	id := p.metric.resource.senderID
-	if b.senders[id] == nil {
-		b.senders[id] = &sender{id: id, newStarts: make(map[int64]int64)}
-		reads.stat(timePrefix+id, &b.senders[id].record)
+	s := b.senders[id]
+	if s == nil {
+		s = &sender{id: id, newStarts: make(map[int64]int64)}
+		b.senders[id] = s
+		reads.add(store.Op{Kind: store.OpGetPacked, Name: timePrefix + id}, &s.record)
+		reads.stat(lastPointName(id), &s.lastPoint)
+		reads.stat(resumedName(id), &s.resumed)
 	}
-	s.sender = b.senders[id]
-	s.timeName = timePrefix + p.id + id + string(strconv.AppendInt(make([]byte, 0, 16), p.start, startBase))
-	return s
+	start := strconv.AppendInt(make([]byte, 0, 16), p.start, startBase)
+	return &stream{name: timePrefix + p.id + id + string(start), sender: s}
 }
 
 // sliceOf returns the name of the set that records the delta points of time t.
@@ -328,6 +346,7 @@ func (b *batch) plan(p *point) Outcome {
 		return outcome
 	}
 	b.changes = slices.Grow(b.changes[:0], len(p.samples))[:len(p.samples)]
+	p.catchUp = p.isCatchUp()
 	if p.metric.isDelta {
 		return b.planDelta(p)
 	}
@@ -337,6 +356,7 @@ func (b *batch) plan(p *point) Outcome {
 	case s == nil || outcome == Duplicate:
 	case !outcome.IsRejection():
 		s.time, s.flags = max(s.time, p.activeTime()), s.flags|p.flags&unknownStart
+		s.pace = s.pace.advance(p.time)
 		if isNew {
 			s.newStarts[p.start]++
 		}
@@ -380,7 +400,7 @@ func (b *batch) planCumulative(p *point) Outcome {
 			p.warnOfLostBaseline()
 		}
 	}
-	b.ops = s.update(b.ops, b.tenant, p, b.changes)
+	s.update(p, b.changes)
 	return outcome
 }
 
@@ -411,8 +431,16 @@ func (b *batch) maxStreams() int64 {
 
 // commit applies the planned operations. It returns errRetry if a new plan can avoid the failure.
 func (b *batch) commit(ctx context.Context) error {
+	for _, s := range b.streams {
+		if s.updated {
+			b.ops = append(b.ops, b.setState(s.name, &s.state, s.guard))
+		}
+	}
 	for _, s := range b.senders {
 		b.ops = b.senderOps(b.ops, s)
+	}
+	for name, s := range b.services {
+		b.ops = s.appendOps(b.ops, b.tenant, name)
 	}
 	if len(b.ops) == 0 {
 		return nil

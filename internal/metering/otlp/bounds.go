@@ -10,7 +10,6 @@ import (
 	"math"
 	"slices"
 	"strconv"
-	"strings"
 
 	"github.com/cespare/xxhash/v2"
 
@@ -29,13 +28,13 @@ type union struct {
 	fenced  bool         // the batch rewrites the header, which makes concurrent writers read their series again
 }
 
-// hashBounds returns a hash that fits in a layout.
+// hashBounds returns a hash that fits in the fraction of union.header.
 func hashBounds(buckets []sample) uint64 {
 	id := make(identity, 0, 256)
 	for i := range buckets {
 		id = id.number(math.Float64bits(buckets[i].bound))
 	}
-	return xxhash.Sum64(id) % maxBoundsHash
+	return xxhash.Sum64(id) % quipu.FractionScale
 }
 
 func compareBounds(a, b sample) int { return cmp.Compare(a.bound, b.bound) }
@@ -63,8 +62,7 @@ func (b *batch) loadUnion(ctx context.Context, u *union, p *point) error {
 
 func (u *union) boundName(i int) string { return u.name + "/" + strconv.Itoa(i) }
 
-// fillBuckets sets the outputs of each histogram point, and reads their series. It shortens the batch if the
-// additional buckets do not fit.
+// fillBuckets sets the outputs of each histogram point. It shortens the batch if the additional buckets do not fit.
 func (b *batch) fillBuckets(ctx context.Context) error {
 	space, filled := groupBytes, 0
 	for i := range b.points {
@@ -81,19 +79,14 @@ func (b *batch) fillBuckets(ctx context.Context) error {
 			b.points = b.points[:i]
 			break
 		}
-		if &p.outputs[0] != &p.samples[0] {
+		if p.isFilled() {
 			filled += len(p.outputs)
-			b.resolve(p, p.preferred)
 		}
 	}
 	if filled == 0 {
 		return nil
 	}
-	if err := b.request.reserveBuckets(filled); err != nil {
-		return err
-	}
-	_, err := b.readWithSeries(ctx, nil)
-	return err
+	return b.request.reserveBuckets(filled)
 }
 
 // fill adds the bounds of p to u, and gives p an output for each bound of u. A bucket that p lacks gets
@@ -112,7 +105,6 @@ func (u *union) fill(p *point) {
 			u.buckets, u.added = slices.Insert(u.buckets, i, s), append(u.added, s)
 		}
 	}
-	before, after := splitAtBound(own[len(own)-1].name)
 	p.outputs = slices.Clone(p.samples[:firstBucketSample])
 	for _, s := range u.buckets {
 		i, found := slices.BinarySearchFunc(own, s, compareBounds)
@@ -120,21 +112,14 @@ func (u *union) fill(p *point) {
 			p.outputs = append(p.outputs, own[i])
 			continue
 		}
-		s.name, s.filled, s.source = before+s.le+after, true, noSource
+		s.name, s.filled, s.source = "", true, noSource
 		if i > 0 {
 			s.source = own[i-1].source
 		}
-		if len(s.name) <= quipu.MaxNameBytes { // otherwise the series cannot exist
+		if p.nameBytes(&s) <= quipu.MaxNameBytes { // otherwise the series cannot exist
 			p.outputs = append(p.outputs, s)
 		}
 	}
-}
-
-// splitAtBound returns the parts of the name of a +Inf bucket before and after the bound.
-func splitAtBound(name string) (before, after string) {
-	const label = `le="` + infinity + `"`
-	end := max(strings.Index(name, "{"+label), strings.Index(name, ","+label)) + len(label)
-	return name[:end-len(infinity)], name[end:]
 }
 
 // unionOps returns the operations that must store new bounds before the batch is committed, if any.
@@ -156,22 +141,25 @@ func (b *batch) unionOps() (ops []store.Op) {
 	return ops
 }
 
-// useUnion guards a histogram point against concurrent changes to the set of its series, which are in b.targets.
-func (b *batch) useUnion(p *point, createsSeries bool) {
-	u, count := b.unions[p.metric.name], b.targets[countSample]
-	if !u.used {
+// useUnion makes the batch store the bounds of a histogram point, and fail if another writer adds a bound or a bucket.
+func (b *batch) useUnion(p *point) {
+	if u := b.unions[p.metric.name]; !u.used {
 		u.used = true
 		b.watches = append(b.watches, store.Watch{Tenant: b.tenant, Name: u.name, If: unchanged(&u.header)})
 	}
-	// New buckets start from the values that were read, and other writers must not overlook them. Neither matters for a
-	// new histogram with all bounds, which is the common case.
-	if createsSeries &&
-		(count.kind != store.TypeNone || len(p.samples)-firstBucketSample < len(u.buckets) || p.warnings[BoundLimit]) {
-		b.watches = append(b.watches, store.Watch{Tenant: b.tenant, Name: count.name, If: count.guard})
-		if !u.fenced {
-			u.fenced = true
-			b.ops = append(b.ops, store.Op{Kind: store.OpSet, Tenant: b.tenant, Name: u.name})
-			b.ops[len(b.ops)-1].Value = u.header.Value
-		}
+}
+
+// guardNewBuckets guards a point that creates some of its series, which are in b.targets. New buckets start from the
+// values that were read, and other writers must not overlook them.
+func (b *batch) guardNewBuckets(p *point) {
+	u, count := b.unions[p.metric.name], b.targets[countSample]
+	hasAllBounds := len(p.samples)-firstBucketSample >= len(u.buckets) && !p.warnings[BoundLimit]
+	if count.kind == store.TypeNone && hasAllBounds { // the common case needs no guard
+		return
+	}
+	b.watches = append(b.watches, store.Watch{Tenant: b.tenant, Name: count.name, If: count.guard})
+	if !u.fenced {
+		u.fenced = true
+		b.ops = append(b.ops, store.Op{Kind: store.OpSet, Tenant: b.tenant, Name: u.name, Value: u.header.Value})
 	}
 }

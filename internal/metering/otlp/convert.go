@@ -48,6 +48,12 @@ type point struct {
 	samples []sample
 	// preferred is the first destination to try. The samples have the names of its series.
 	preferred destination
+	// beforeBound and afterBound surround the bound in the names of its buckets. See seriesName.
+	beforeBound, afterBound string
+	// service is the result of serviceOf for its labels.
+	service string
+	// minuteLabels are the labels of a request metric that its convention keeps, in canonical form.
+	minuteLabels string
 	// serviceLabels ends the names at the destination serviceOverflow. It is empty if there are none.
 	serviceLabels string
 	// parts is the number of data points that have been added up.
@@ -57,21 +63,18 @@ type point struct {
 	// The results of the latest attempt to commit the point.
 	stream   *stream  // nil for a delta point
 	outputs  []sample // the samples, with the buckets of the metric's union
+	catchUp  bool     // see isCatchUp
 	outcome  Outcome
 	warnings [warningCount]bool
 }
 
 func (p *point) hasBuckets() bool { return len(p.samples) > firstBucketSample }
 
+// isFilled reports whether the outputs of p differ from its samples, because its metric has other bounds too.
+func (p *point) isFilled() bool { return &p.outputs[0] != &p.samples[0] }
+
 // The positions of a histogram's samples.
 const countSample, sumSample, firstBucketSample = 0, 1, 2
-
-// hasHistory reports whether the series of the sample at position i has rollups. Buckets have none, because they would
-// multiply the cost of a histogram.
-func hasHistory(i int) bool { return i < firstBucketSample }
-
-// rollupsPerSeries is the number of rollups that an increment changes: an hour and a day.
-const rollupsPerSeries = 2
 
 // hiddenOpsPerSeries bounds the operations on hidden names that an increment of a series causes.
 func (m *metric) hiddenOpsPerSeries() int {
@@ -81,13 +84,10 @@ func (m *metric) hiddenOpsPerSeries() int {
 	return rollupsPerSeries
 }
 
-// maxRollups returns the number of hours and days that p can change.
-func (p *point) maxRollups() int { return rollupsPerSeries * min(len(p.samples), firstBucketSample) }
-
 // sample is the part of a point that belongs to one series.
 type sample struct {
 	suffix, le string // such as "_bucket" and "0.25"
-	name       string // empty for the sum of a histogram that has none
+	name       string // at the preferred destination; empty for a missing sum, and for a bucket until it is needed
 	value      quipu.Decimal
 	bound      float64
 	// source is the position of the sample whose increment the series gets, or noSource.
@@ -108,6 +108,8 @@ type converter struct {
 	keep   []string // resource attributes
 	report *Report
 	scopes map[resourceMetric]string // the identity of the first scope of each request metric
+	// ignored holds the time of an ignored point of each service, by point.service.
+	ignored map[string]int64
 
 	// Buffers that are reused for each point.
 	identity   identity
@@ -296,6 +298,7 @@ func (c *converter) completeMetric(m *metric, data pmetric.Metric, scope identit
 		if strings.HasSuffix(m.otelName, "_total") {
 			c.report.warn(UntypedCounter, pointCount(data), m.otelName)
 		}
+		c.noteIgnored(m, data)
 		return false
 	case m.isSum:
 		translated.Type = otlptranslator.MetricTypeMonotonicCounter
@@ -320,6 +323,17 @@ func (c *converter) completeMetric(m *metric, data pmetric.Metric, scope identit
 		m.inOtherScope = c.firstScope(m, scope) != string(scope)
 	}
 	return true
+}
+
+// noteIgnored records that the service of m is exporting. A Collector's own gauges do not show that: it
+// keeps sending the gauge "up" for a target that has died.
+func (c *converter) noteIgnored(m *metric, data pmetric.Metric) {
+	if m.collected || pointCount(data) == 0 {
+		return
+	}
+	if h := headerAt(data, 0); !h.flags.NoRecordedValue() {
+		c.ignored[m.resource.service] = max(c.ignored[m.resource.service], int64(min(h.time, math.MaxInt64)))
+	}
 }
 
 type resourceMetric struct{ resource, metric string }
@@ -377,6 +391,9 @@ type header struct {
 
 func headerAt(data pmetric.Metric, i int) header {
 	switch data.Type() {
+	case pmetric.MetricTypeGauge:
+		d := data.Gauge().DataPoints().At(i)
+		return header{d.Attributes(), d.StartTimestamp(), d.Timestamp(), d.Flags()}
 	case pmetric.MetricTypeSum:
 		d := data.Sum().DataPoints().At(i)
 		return header{d.Attributes(), d.StartTimestamp(), d.Timestamp(), d.Flags()}

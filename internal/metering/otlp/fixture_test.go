@@ -189,14 +189,14 @@ type period struct {
 }
 
 // checkHistory checks that the hours and the days of each series both add up to its total, and that buckets have no
-// history. It returns the sum of each period.
+// history of their own. It returns the sum of each period.
 func (f *fixture) checkHistory() map[period]quipu.Decimal {
 	f.t.Helper()
 	periods := make(map[period]quipu.Decimal)
 	totals := map[metering.Step]map[string]quipu.Decimal{metering.Hour: {}, metering.Day: {}}
 	for name, value := range f.list(metering.RollupPrefix) {
 		r, _ := metering.ParseRollup(name)
-		if r.Step == metering.Minute {
+		if r.Step == metering.Minute || metering.IsRequestBuckets(r.Metric) {
 			continue
 		}
 		series, p := r.Metric+r.Labels, period{r.Metric, r.Step, r.Start}
@@ -236,8 +236,8 @@ func (f *fixture) checkStreamCount() {
 		id := strings.TrimPrefix(name, timePrefix)
 		owners[id[:min(len(id), 2*hashBytes)]] = true
 	}
-	for name := range f.list(valuePrefix) {
-		id, _, _ := strings.Cut(strings.TrimPrefix(name, valuePrefix), "/")
+	for name := range f.list(senderPrefix) {
+		id, _, _ := strings.Cut(strings.TrimPrefix(name, senderPrefix), "/")
 		if !owners[id] {
 			f.t.Fatalf("%q has no stream", name)
 		}

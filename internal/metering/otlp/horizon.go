@@ -24,18 +24,18 @@ const (
 	streamsName         = prefix + "streams"
 	serviceOverflowName = prefix + "overflow"
 	timePrefix          = prefix + "t/"
-	valuePrefix         = prefix + "v/"
+	senderPrefix        = prefix + "p/"
 	slicePrefix         = prefix + "d/"
 	tombstonePrefix     = prefix + "f/"
 	unionPrefix         = prefix + "b/"
+	lastPointPrefix     = prefix + "s/"
+	lastCatchUpPrefix   = prefix + "c/"
 )
 
 // sliceLength is the period whose delta points share a set. It is part of the stored format.
 const sliceLength = int64(5 * time.Minute)
 
 func sliceName(start int64) string { return fmt.Sprintf("%s%019d", slicePrefix, start) }
-
-func valueName(stream string, i int) string { return valuePrefix + stream + "/" + strconv.Itoa(i) }
 
 // unchanged returns a precondition that holds if a name is still as a read found it.
 func unchanged(read *store.Result) store.Precondition {
@@ -54,6 +54,12 @@ func (b *batch) setIfUnchanged(name string, read *store.Result, value int64) sto
 		Value:   quipu.Int(value),
 		Options: &store.Options{If: unchanged(read)},
 	}
+}
+
+// raise returns an operation that raises a counter to value, unless it is higher. Concurrent writers do not conflict.
+func raise(tenant, name string, value int64) store.Op {
+	options := &store.Options{Lower: new(quipu.Int(value)), Clamp: true}
+	return store.Op{Kind: store.OpAdd, Tenant: tenant, Name: name, Options: options}
 }
 
 // horizonOps returns the operations that must create or move the horizon before the batch is committed, if any.
@@ -150,30 +156,33 @@ func (b *batch) sweepStreams(ctx context.Context) ([]store.Op, error) {
 	var deleted int64
 	space, starts := groupBytes, make(map[string]int64) // by sender, the latest start time of a deleted stream
 	for _, e := range page.Entries {
-		id, values := strings.TrimPrefix(e.Name, timePrefix), parseLayout(e.Value.Fraction()).values
-		if e.Value.Floor() >= b.horizon.Value.Floor() {
+		s, err := unpack(e.Name, e.Packed)
+		if err != nil {
+			b.logFailure(b.tenant, "delete expired state", err) // the other streams must still be deleted
 			continue
 		}
-		if space -= (values + 3) * maxStateOpBytes(b.tenant); space < 0 {
+		if s.time >= b.horizon.Value.Floor() {
+			continue
+		}
+		// A sender takes the most operations: its record, its tombstone and its other names.
+		if space -= (2 + len(senderSuffixes)) * maxStateOpBytes(b.tenant); space < 0 {
 			page.More, page.After = true, e.Name
 			break
 		}
 		// The precondition fails if a point has arrived since the listing.
 		idle := &store.Options{If: store.Precondition{Kind: store.IfRevision, Revision: e.Revision}}
 		ops = append(ops, store.Op{Kind: store.OpDelete, Tenant: b.tenant, Name: e.Name, Options: idle})
+		id := strings.TrimPrefix(e.Name, timePrefix)
 		if len(id) == senderIDLength {
-			ops = append(ops, store.Op{Kind: store.OpSet, Tenant: b.tenant, Name: tombstoneName(id), Value: b.horizon.Value})
-		} else {
-			deleted++
+			ops = b.forgetSender(ops, id)
+			continue
 		}
+		deleted++
 		if len(id) > 2*hashBytes {
 			sender, item := id[2*hashBytes:][:senderIDLength], id[2*hashBytes+senderIDLength:]
 			start, _ := strconv.ParseInt(item, startBase, 64)
-			id, starts[sender] = id[:2*hashBytes], max(starts[sender], start)
+			starts[sender] = max(starts[sender], start)
 			ops = append(ops, store.Op{Kind: store.OpRemoveField, Tenant: b.tenant, Name: startsName(sender), Member: item})
-		}
-		for i := range values {
-			ops = append(ops, store.Op{Kind: store.OpDelete, Tenant: b.tenant, Name: valueName(id, i)})
 		}
 	}
 	cutoffs, err := b.raiseCutoffs(ctx, starts)

@@ -16,10 +16,13 @@ func (c *converter) nameSamples(p *point) {
 		p.samples[i].source = int16(i)
 	}
 	if m.convention != nil {
-		p.serviceLabels = c.serviceLabels(m)
+		c.setServiceLabels(p)
 	}
 	isServer := strings.HasPrefix(m.name, "http_server_") || strings.HasPrefix(m.name, "rpc_server_")
 	c.setLabels(m, func(key string) bool { return !isServer || !isAddress(c.labelName(key)) })
+	if m.convention == nil {
+		p.service = c.serviceOf(m)
+	}
 
 	// An SDK's overflow point has the same count and sum series as the service's own overflow. Its
 	// buckets would cover only a part of them.
@@ -28,10 +31,13 @@ func (c *converter) nameSamples(p *point) {
 		return
 	}
 	p.preferred = p.next(ownSeries)
-	for i := range p.samples {
+	for i := range min(len(p.samples), firstBucketSample) {
 		if p.has(i) {
 			p.samples[i].name = p.seriesName(&p.samples[i], p.preferred)
 		}
+	}
+	if p.hasBuckets() {
+		p.beforeBound, p.afterBound = splitAtBound(p.seriesName(&p.samples[len(p.samples)-1], p.preferred))
 	}
 }
 
@@ -64,39 +70,67 @@ func (c *converter) setLabels(m *metric, keep func(key string) bool) {
 	}
 }
 
+// serviceOf returns the service of c.labels. Only if the resource has no name can an attribute supply it.
+func (c *converter) serviceOf(m *metric) string {
+	if m.resource.service != "" {
+		return m.resource.service
+	}
+	return serviceOf(c.labels)
+}
+
 // setOwnNames names the samples of p with c.labels. It returns false if a name is too long.
 func (c *converter) setOwnNames(p *point) bool {
-	le := -1
-	if !p.metric.isSum {
-		c.labels = setLabel(c.labels, quipu.Label{Name: "le"}, true)
-		le, _ = findLabel(c.labels, "le")
+	name := func(s *sample) string {
+		if !p.metric.isSum {
+			c.labels = setLabel(c.labels, quipu.Label{Name: "le", Value: s.le}, true)
+		}
+		c.name = quipu.AppendLabels(append(append(c.name[:0], p.metric.name...), s.suffix...), c.labels)
+		return string(c.name)
+	}
+	for i := range min(len(p.samples), firstBucketSample) {
+		if p.has(i) {
+			p.samples[i].name = name(&p.samples[i])
+		}
+	}
+	if p.hasBuckets() {
+		p.beforeBound, p.afterBound = splitAtBound(name(&p.samples[len(p.samples)-1]))
 	}
 	for i := range p.samples {
-		if !p.has(i) {
-			continue
-		}
-		s := &p.samples[i]
-		if le >= 0 {
-			c.labels[le].Value = s.le
-		}
-		c.name = append(append(c.name[:0], p.metric.name...), s.suffix...)
-		if c.name = quipu.AppendLabels(c.name, c.labels); len(c.name) > quipu.MaxNameBytes {
+		if p.nameBytes(&p.samples[i]) > quipu.MaxNameBytes {
 			return false
 		}
-		s.name = string(c.name)
 	}
 	return true
 }
 
-// serviceLabels returns the labels of the service's overflow series for c.attributes, or "" if the
-// service's name is too long. It looks at no other attribute, because those may be too long too.
-func (c *converter) serviceLabels(m *metric) string {
+// splitAtBound returns the parts of the name of a +Inf bucket before and after the bound.
+func splitAtBound(name string) (before, after string) {
+	const label = `le="` + infinity + `"`
+	end := max(strings.Index(name, "{"+label), strings.Index(name, ","+label)) + len(label)
+	return name[:end-len(infinity)], name[end:]
+}
+
+// nameBytes returns the length of the name of s at p.preferred, without building it.
+func (p *point) nameBytes(s *sample) int {
+	if s.le == "" {
+		return len(s.name)
+	}
+	return len(p.beforeBound) + len(s.le) + len(p.afterBound)
+}
+
+// setServiceLabels sets the labels of a request metric's point that depend only on its service and status. It
+// looks at no other attribute, because those may be too long.
+func (c *converter) setServiceLabels(p *point) {
+	m := p.metric
 	kept := m.convention.Labels()
 	c.setLabels(m, func(key string) bool { return slices.Contains(kept, c.labelName(key)) })
-	c.labels = setLabel(m.convention.Reduce(c.labels), overflowLabel, true)
+	c.labels = m.convention.Reduce(c.labels)
 	c.name = quipu.AppendLabels(c.name[:0], c.labels)
-	if len(m.name)+len(countSuffix)+len(c.name) > quipu.MaxNameBytes {
-		return ""
+	p.service, p.minuteLabels = c.serviceOf(m), string(c.name)
+
+	c.labels = setLabel(c.labels, overflowLabel, true)
+	c.name = quipu.AppendLabels(c.name[:0], c.labels)
+	if len(m.name)+len(countSuffix)+len(c.name) <= quipu.MaxNameBytes {
+		p.serviceLabels = string(c.name)
 	}
-	return string(c.name)
 }

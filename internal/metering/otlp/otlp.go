@@ -11,11 +11,12 @@
 //	o/sweep      the position of the cleanup, while one is in progress
 //	o/streams    the number of cumulative streams
 //	o/overflow   the set of the names of the services' overflow series (overflow.go)
-//	o/t/ID...    the time of a stream's newest point, and its layout; the revision guards the stream's values. If the
-//	             stream has a start time, the name continues with the ID of its sender and that time.
-//	o/v/ID/N     value N of a stream
-//	o/t/SENDER   the record of a sender (sender.go); o/v/SENDER/0 is its cutoff, and o/v/SENDER/1
-//	             counts its streams by start time
+//	o/t/ID...    the packed state of a stream (state.go). If the stream has a start time, the name continues with the
+//	             ID of its sender and that time.
+//	o/t/SENDER   the record of a sender (sender.go)
+//	o/p/SENDER/  its cutoff, the number of its streams by start time, and the times of its points
+//	o/s/SERVICE  the minute of a service's last point (service.go)
+//	o/c/SERVICE  the minute of its last catch-up (catchup.go)
 //	o/f/PREFIX   the tombstone of the deleted senders whose IDs start with PREFIX
 //	o/b/METRIC   the number and the hash of a histogram's bounds (bounds.go); o/b/METRIC/N is bound N, as IEEE 754 bits
 //	o/d/TIME     the set of the hashes of the delta points in the time slice that starts at TIME, and of the series that
@@ -29,7 +30,8 @@
 //  4. A stream without state counts in full only if it started at or after the horizon or its
 //     sender's cutoff, so it never had state.
 //
-// The one exception to invariant 3 follows a rewind of log time. See horizonOps.
+// The one exception to invariant 3 follows a rewind of log time. See horizonOps. The records of services do expire, but
+// no count depends on them.
 package otlp
 
 import (
@@ -37,6 +39,7 @@ import (
 	"context"
 	"errors"
 	"log/slog"
+	"maps"
 	"slices"
 	"sync"
 	"time"
@@ -98,9 +101,10 @@ func (r *Receiver) Export(ctx context.Context, tenant string, req *Request) (*Re
 	defer cancel()
 	report := &Report{examples: make(map[*reason]example)}
 	defer r.record(tenant, report)
-	c := converter{keep: r.cfg.Metering.OTLP.ResourceAttributes, report: report}
+	c := converter{keep: r.cfg.Metering.OTLP.ResourceAttributes, report: report, ignored: make(map[string]int64)}
 	pending := make([]point, 0, min(req.Points(), 512))
 	applied, size := false, 0
+	noted := make(map[string]bool) // the services whose records the batches have updated
 	// commit counts one or more of the pending points.
 	commit := func() error {
 		b := batch{Receiver: r, tenant: tenant, request: req, points: pending, full: make(map[string]bool)}
@@ -113,6 +117,9 @@ func (r *Receiver) Export(ctx context.Context, tenant string, req *Request) (*Re
 		applied = applied || len(b.ops) > 0
 		for i := range b.points {
 			report.addPoint(&b.points[i])
+		}
+		for name, s := range b.services {
+			noted[name] = noted[name] || s.lastPoint != 0
 		}
 		pending, size = slices.Delete(pending, 0, len(b.points)), 0
 		for i := range pending {
@@ -135,5 +142,7 @@ func (r *Receiver) Export(ctx context.Context, tenant string, req *Request) (*Re
 			return nil, err
 		}
 	}
+	maps.DeleteFunc(c.ignored, func(service string, _ int64) bool { return noted[service] })
+	r.logFailure(tenant, "record that a service is exporting", r.noteIgnored(ctx, tenant, c.ignored))
 	return report, nil
 }

@@ -387,7 +387,7 @@ func TestLargestGroups(t *testing.T) {
 		t.Errorf("%d points overflowed", report.Warnings[Overflow])
 	}
 	f.forget()
-	if state := f.list(valuePrefix); len(state) > 0 {
+	if state := f.list(senderPrefix); len(state) > 0 {
 		t.Errorf("%d values remain", len(state))
 	}
 	f.checkStreamCount()

@@ -44,6 +44,9 @@ var overflowLabel = quipu.Label{Name: "otel_metric_overflow", Value: "true"}
 func (p *point) seriesName(s *sample, d destination) string {
 	switch {
 	case d == ownSeries:
+		if s.name == "" { // most buckets of most points do not change, and need no name
+			s.name = p.beforeBound + s.le + p.afterBound
+		}
 		return s.name
 	case d == serviceOverflow && s.le == "":
 		return p.metric.name + s.suffix + p.serviceLabels

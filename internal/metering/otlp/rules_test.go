@@ -161,7 +161,7 @@ func TestLostFirstExport(t *testing.T) {
 
 	t.Run("baseline arrives during the commit", func(t *testing.T) {
 		f, p := newFixture(t, defaults), testPoint{resource: scraped, start: epoch}
-		f.before(store.OpSet, timePrefix, func() { f.export(Baseline, p.at(epoch, 1000)) })
+		f.before(store.OpSetPacked, timePrefix, func() { f.export(Baseline, p.at(epoch, 1000)) })
 		f.send(together(p.at(second(10), 1010)))
 		f.check("m_total", "10")
 	})
@@ -543,7 +543,7 @@ func TestNewSeriesOfOldProcess(t *testing.T) {
 			p.flush(0)
 			p.forget()
 			p.forget()
-			if state := p.list(valuePrefix); len(state) > 0 {
+			if state := p.list(senderPrefix); len(state) > 0 {
 				p.t.Errorf("the state %v remains", state)
 			}
 			p.series = p.series[:1]

@@ -33,7 +33,8 @@ import (
 
 // resource holds the properties that the points of one ResourceMetrics message share.
 type resource struct {
-	labels []quipu.Label
+	labels  []quipu.Label
+	service string // see point.service; empty if the resource has no service name
 	// identity covers all attributes. processIdentity omits those that a Collector may add, if hasInstanceID is true.
 	identity, processIdentity identity
 	senderID                  string
@@ -70,6 +71,7 @@ func (c *converter) resource(data pmetric.ResourceMetrics, sorted []attribute) *
 		labels:   c.resourceLabels(sorted),
 		identity: c.identity[:0].text(data.SchemaUrl()).attributes(sorted).digest(),
 	}
+	r.service = serviceOf(r.labels)
 	process := c.identity[:0].text("process")
 	for _, a := range sorted {
 		switch a.key {
@@ -105,23 +107,24 @@ func isPollingScope(name string) bool {
 	return isCollectorScope(name) && strings.Contains(name, "receiver") && !strings.Contains(name, "prometheus")
 }
 
-// sender is the state of a sender's record. Its names are those of a stream with two values, and so is its cleanup.
+// sender is the state of a process that has streams with start times.
 type sender struct {
 	id     string
-	record store.Result // the value is at or after the time of each of the sender's streams
+	record store.Result
+	// stored is the state in record. Its time is at or after the time of each of the sender's streams. It has
+	// the flag unknownStart once a point of the sender has had it.
+	stored state
+	// lastPoint and resumed are the times of its latest point, and of its latest point after a gap; see catchup.go.
+	lastPoint, resumed store.Result
 	// cutoff and tombstone are read only if hasOldStart is true.
 	cutoff, tombstone store.Result
 	hasOldStart       bool
 
 	// The effects of the planned points.
 	time, minCutoff int64
+	pace            pace
 	newStarts       map[int64]int64 // the number of new streams by start time
 	flags           streamFlags     // unknownStart, or 0
-}
-
-// layout returns the layout of the sender's record. It has the flag unknownStart once a point of the sender has had it.
-func (s *sender) layout() layout {
-	return layout{parts: 1, values: 2, flags: s.flags | parseLayout(s.record.Value.Fraction()).flags}
 }
 
 // warnOfLostBaseline warns if p, a first point that counts in full, may follow a baseline that was
@@ -135,15 +138,22 @@ func (p *point) warnOfLostBaseline() {
 		p.samples[countSample].value.Sign() == 0 {
 		return
 	}
-	if p.metric.collected && p.stream.sender.layout().flags&unknownStart != 0 {
+	if s := p.stream.sender; p.metric.collected && (s.stored.flags|s.flags)&unknownStart != 0 {
 		p.warnings[MissingBaseline] = true
 	} else {
 		p.warnings[UnverifiedStart] = true
 	}
 }
 
-func cutoffName(sender string) string    { return valueName(sender, 0) }
-func startsName(sender string) string    { return valueName(sender, 1) }
+// The names of a sender other than its record end with these suffixes.
+const cutoffSuffix, startsSuffix, lastPointSuffix, resumedSuffix = "/cutoff", "/starts", "/last", "/resumed"
+
+var senderSuffixes = []string{cutoffSuffix, startsSuffix, lastPointSuffix, resumedSuffix}
+
+func cutoffName(sender string) string    { return senderPrefix + sender + cutoffSuffix }
+func startsName(sender string) string    { return senderPrefix + sender + startsSuffix }
+func lastPointName(sender string) string { return senderPrefix + sender + lastPointSuffix }
+func resumedName(sender string) string   { return senderPrefix + sender + resumedSuffix }
 func tombstoneName(sender string) string { return tombstonePrefix + sender[:3] }
 
 // startBase is the base of start times in names and items.
@@ -194,12 +204,17 @@ func (p *point) joinsRunningProcess() bool {
 
 // senderOps appends the operations that update the record of s.
 func (b *batch) senderOps(ops []store.Op, s *sender) []store.Op {
-	if s.time > s.record.Value.Floor() || s.flags&^parseLayout(s.record.Value.Fraction()).flags != 0 {
+	if s.time > s.stored.time || s.flags&^s.stored.flags != 0 {
 		// The margin spares most exports this write, on which replicas would conflict.
-		op := b.setIfUnchanged(timePrefix+s.id, &s.record, 0)
-		until := max(s.record.Value.Floor(), s.time+int64(b.cfg.Metering.OTLP.Retention/8))
-		op.Value = quipu.NewDecimal(until, s.layout().fraction())
-		ops = append(ops, op)
+		until := max(s.stored.time, s.time+int64(b.cfg.Metering.OTLP.Retention/8))
+		record := state{time: until, flags: s.stored.flags | s.flags}
+		ops = append(ops, b.setState(timePrefix+s.id, &record, unchanged(&s.record)))
+	}
+	if s.pace.last > s.lastPoint.Value.Floor() {
+		ops = append(ops, raise(b.tenant, lastPointName(s.id), s.pace.last))
+	}
+	if s.pace.resumed > s.resumed.Value.Floor() {
+		ops = append(ops, raise(b.tenant, resumedName(s.id), s.pace.resumed))
 	}
 	switch {
 	case s.record.Existed && s.cutoff.Existed && s.minCutoff > s.cutoff.Value.Floor():
@@ -216,6 +231,14 @@ func (b *batch) senderOps(ops []store.Op, s *sender) []store.Op {
 		})
 	}
 	return ops
+}
+
+// forgetSender appends the operations that must accompany the deletion of a sender's record.
+func (b *batch) forgetSender(ops []store.Op, id string) []store.Op {
+	for _, suffix := range senderSuffixes {
+		ops = append(ops, store.Op{Kind: store.OpDelete, Tenant: b.tenant, Name: senderPrefix + id + suffix})
+	}
+	return append(ops, store.Op{Kind: store.OpSet, Tenant: b.tenant, Name: tombstoneName(id), Value: b.horizon.Value})
 }
 
 // warnOfSharedStarts warns of committed first points whose series and start time another sender has used too. They may

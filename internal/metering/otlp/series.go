@@ -5,7 +5,6 @@ import (
 	"time"
 
 	"github.com/quipudb/quipu/clients/go/quipu"
-	"github.com/quipudb/quipu/internal/metering"
 	"github.com/quipudb/quipu/internal/store"
 )
 
@@ -65,6 +64,45 @@ func (t *seriesTable) resolve(p *point, d destination) (missing int64) {
 	return missing
 }
 
+// checkInterval is how long a stream's series are assumed to exist. It limits the time for which a bucket that
+// a user has deleted stays missing if it does not grow.
+const checkInterval = int64(10 * time.Minute)
+
+// assumesSeries reports whether p can be planned without reading its series, which would be a third of a histogram's
+// cost. The commit then fails if a series does not exist or cannot take its increment, and the next attempt reads them.
+func (b *batch) assumesSeries(p *point) bool {
+	s, count := p.stream, p.samples[countSample].value
+	switch {
+	case b.careful || p.preferred != ownSeries || p.isFilled():
+		return false
+	case p.metric.isDelta: // only buckets make the reads cost more than the occasional failure
+		return p.hasBuckets() && count.Sign() > 0
+	case !s.known || s.bounds != p.bounds:
+		return false
+	case count == s.value(countSample): // it most likely adds nothing
+		return true
+	}
+	return s.checked <= b.now && b.now-s.checked < checkInterval
+}
+
+// scheduleSeries schedules the reads of the series that the batch needs.
+func (b *batch) scheduleSeries() {
+	for i := range b.points {
+		if p := &b.points[i]; !b.assumesSeries(p) {
+			b.resolve(p, p.preferred)
+		}
+	}
+	// A new bucket starts from the values of its histogram, so those must include the other points of the batch.
+	for i := range b.points {
+		if p := &b.points[i]; b.assumesSeries(p) && b.hasSeriesOf(p) {
+			b.resolve(p, p.preferred)
+		}
+	}
+}
+
+// hasSeriesOf reports whether the table has the series of p.
+func (t *seriesTable) hasSeriesOf(p *point) bool { return t.series[p.samples[countSample].name] != nil }
+
 // readWithSeries reads the unread series together with ops, and returns the results of ops.
 func (b *batch) readWithSeries(ctx context.Context, ops []store.Op) ([]store.Result, error) {
 	first := len(ops)
@@ -120,22 +158,73 @@ func (r *readSet) run(ctx context.Context, b *batch, ops ...store.Op) ([]store.R
 	return results[:len(ops)], nil
 }
 
-// hasFullRollup reports whether a commit has failed because a rollup of s would exceed 64 bits.
-func (b *batch) hasFullRollup(s *series) bool {
-	return len(b.full) > 0 && (b.full[s.name] || b.full[metering.MinuteSeries(s.name)])
+// addIncrements adds b.changes to the series of p, or else to its overflow series, and to their history. It returns
+// Accepted, or a rejection after changing nothing.
+func (b *batch) addIncrements(p *point) Outcome {
+	d := ownSeries
+	if b.hasSeriesOf(p) {
+		var outcome Outcome
+		if d, outcome = b.addToReadSeries(p); outcome != Accepted {
+			return outcome
+		}
+	} else {
+		b.addToAssumedSeries(p)
+	}
+	if p.hasBuckets() {
+		b.useUnion(p)
+	}
+	b.addHistory(p, d)
+	return Accepted
 }
 
-// maxRateSkew is how far a point's time may be from log time without a warning. The current rates of
-// the Services page cover five minutes, so a larger skew can hide an outage from them.
-const maxRateSkew = 3 * time.Minute
-
-// addIncrements adds b.changes to the series of p, or else to its overflow series. It returns Accepted, or a
-// rejection after changing nothing.
-func (b *batch) addIncrements(p *point) Outcome {
-	destination, missing, found := b.chooseDestination(p)
-	if !found {
-		return SeriesLimit
+// addToAssumedSeries adds b.changes to series that must exist. A stream skips its unchanged buckets, because it has
+// checked them recently. They do not become idle: a scrape hides a histogram only if all its series are idle.
+func (b *batch) addToAssumedSeries(p *point) {
+	for i := range p.samples {
+		increment := b.changes[i].increment
+		skip := !p.has(i) || p.stream != nil && i >= firstBucketSample && increment.Sign() == 0
+		if !skip {
+			b.tally.AddToExisting(p.seriesName(&p.samples[i], ownSeries), increment)
+		}
 	}
+}
+
+// addToReadSeries adds b.changes to the first destination that has capacity, and creates its missing series.
+func (b *batch) addToReadSeries(p *point) (destination, Outcome) {
+	d, missing, found := b.chooseDestination(p)
+	if !found {
+		return d, SeriesLimit
+	}
+	if b.hasFullRollup(p, d) || !b.setIncrements(p) {
+		return d, Conflict
+	}
+	b.useCapacity(d)
+	p.warnings[Overflow] = d != ownSeries
+	if missing > 0 && len(b.targets) > firstBucketSample {
+		b.guardNewBuckets(p)
+	}
+	if s := p.stream; s != nil {
+		s.checked = 0
+		if d == ownSeries {
+			s.checked = b.now
+		}
+	}
+	if missing == 0 && !hasIncrement(b.changes) {
+		return d, Accepted
+	}
+	// All series of a histogram are written, even with 0, so that they appear together.
+	for i, s := range b.targets {
+		if s != nil {
+			s.kind = store.TypeCounter
+			s.value, _ = s.value.Add(b.increments[i])
+			b.tally.Add(s.name, b.increments[i])
+		}
+	}
+	return d, Accepted
+}
+
+// setIncrements sets b.increments for b.targets. It returns false if a series is not a counter, or would overflow.
+func (b *batch) setIncrements(p *point) bool {
 	b.increments = b.increments[:0]
 	var below int64 // the value of the highest existing bucket so far
 	for i, s := range b.targets {
@@ -143,7 +232,7 @@ func (b *batch) addIncrements(p *point) Outcome {
 		if source := p.outputs[i].source; source != noSource {
 			increment = b.changes[source].increment
 		}
-		ok := s == nil || !b.hasFullRollup(s) && (s.kind == store.TypeNone || s.kind == store.TypeCounter)
+		ok := s == nil || s.kind == store.TypeNone || s.kind == store.TypeCounter
 		if s != nil && ok && i >= firstBucketSample {
 			if i == len(b.targets)-1 {
 				below = b.targets[countSample].value.Floor()
@@ -158,38 +247,9 @@ func (b *batch) addIncrements(p *point) Outcome {
 			_, ok = s.value.Add(increment)
 		}
 		if !ok {
-			return Conflict
+			return false
 		}
 		b.increments = append(b.increments, increment)
 	}
-	b.useCapacity(destination)
-	p.warnings[Overflow] = destination != ownSeries
-	if len(b.targets) > firstBucketSample {
-		b.useUnion(p, missing > 0)
-	}
-	if missing == 0 && !hasIncrement(b.changes) {
-		return Accepted
-	}
-	at := time.Unix(0, p.time)
-	if p.metric.convention != nil && hasIncrement(b.changes) {
-		p.warnings[ClockSkew] = time.Duration(b.now-p.time).Abs() > maxRateSkew
-	}
-	// A sender cannot correct a rejected point, so it counts in the first open hour.
-	if at.Before(b.calendar.ClosedBefore) {
-		at = b.calendar.ClosedBefore
-	}
-	// All series of a histogram are written, even with 0, so that they appear and become idle together.
-	for i, s := range b.targets {
-		if s == nil {
-			continue
-		}
-		increment := b.increments[i]
-		s.kind = store.TypeCounter
-		s.value, _ = s.value.Add(increment)
-		b.tally.Add(s.name, increment)
-		if hasHistory(i) && increment.Sign() != 0 {
-			b.tally.AddHistory(s.name, at, increment)
-		}
-	}
-	return Accepted
+	return true
 }

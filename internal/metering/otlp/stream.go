@@ -1,76 +1,29 @@
 package otlp
 
 import (
+	"slices"
 	"time"
 
 	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/store"
 )
 
-// stream is the state of a cumulative stream. A batch reads it, and updates it for each point that it accepts.
+// stream is a cumulative stream. A batch reads its state, and updates it for each point that it accepts.
 type stream struct {
-	timeName string
-	guard    store.Precondition // holds while the stored state is unchanged
-	guarded  bool               // the batch already has an operation with guard
-	known    bool
-	time     int64 // the latest activeTime of a point
-	layout   layout
-	values   []streamValue
+	name    string
+	guard   store.Precondition // holds while the stored state is unchanged
+	known   bool               // the stream has a state
+	updated bool               // the batch must store the state
+	state
 
 	sender   *sender      // nil without a start time
 	siblings store.Result // the number of the sender's streams with the same start time; see readSenders
 }
 
-// layout describes the values of a stream. It shares one counter with the stream's time, so that a
-// point needs no further read, and the cleanup finds both in one listing. The time is the whole
-// part, and the layout is encoded in the fraction.
-type layout struct {
-	bounds uint64      // point.bounds of the newest point
-	flags  streamFlags // of all points so far
-	parts  int         // the highest point.parts so far, up to maxParts
-	values int         // the most samples that a point has had; the cleanup deletes that many values
-}
-
-type streamFlags uint64
-
-const (
-	merged         streamFlags = 1 << iota // one list has several data points of the stream
-	inexactBuckets                         // the buckets do not add up to the count
-	unknownStart                           // the point is the first that a Collector saw of an older series
-	maxFlags
-)
-
-// The ranges of a layout's fields, which are the digits of a mixed-radix number. They are part of the stored format.
-const (
-	maxValues     = 1000
-	maxParts      = 100_000
-	maxBoundsHash = quipu.FractionScale / maxValues / maxParts / uint64(maxFlags)
-)
-
-func (l layout) fraction() uint64 {
-	n := l.bounds*uint64(maxFlags) + uint64(l.flags)
-	n = n*maxParts + uint64(l.parts-1)
-	return n*maxValues + uint64(l.values-1)
-}
-
-func parseLayout(n uint64) (l layout) {
-	n, l.values = n/maxValues, int(n%maxValues)+1
-	n, l.parts = n/maxParts, int(n%maxParts)+1
-	l.bounds, l.flags = n/uint64(maxFlags), streamFlags(n)%maxFlags
-	return l
-}
-
-// streamValue is the latest value of one sample. An absent value is 0, except for the sum of a histogram.
-type streamValue struct {
-	name   string
-	stored bool
-	value  quipu.Decimal
-}
-
 // change is the effect of one sample: the stream's next value, and the increment of the series.
 type change struct {
 	next, increment quipu.Decimal
-	store           bool // next must be written
+	store           bool // next replaces the stream's value
 }
 
 // activeTime returns the time that the horizon must pass before the stream of p is forgotten. The start time must be
@@ -90,7 +43,7 @@ func (s *stream) fell(p *point, n int) (fell, certain bool) {
 	// Taking such a scrape for a restart would count the previous count again. Only if the count has doubled is
 	// that the smaller error.
 	var tolerance int64
-	if count := s.values[countSample].value.Floor(); p.samples[countSample].value.Floor()/2 < count {
+	if count := s.value(countSample).Floor(); p.samples[countSample].value.Floor()/2 < count {
 		tolerance = 2 + count/100
 	}
 	var below int64 // the growth of the lower buckets
@@ -98,13 +51,13 @@ func (s *stream) fell(p *point, n int) (fell, certain bool) {
 		if i == sumSample {
 			continue
 		}
-		if p.samples[i].value.Cmp(s.values[i].value) < 0 {
+		if p.samples[i].value.Cmp(s.value(i)) < 0 {
 			return true, true
 		}
-		if i == countSample || (p.flags|s.layout.flags)&inexactBuckets != 0 {
+		if i == countSample || (p.flags|s.flags)&inexactBuckets != 0 {
 			continue
 		}
-		growth := p.samples[i].value.Floor() - s.values[i].value.Floor()
+		growth := p.samples[i].value.Floor() - s.value(i).Floor()
 		fell, certain = fell || growth < below, certain || below-growth > tolerance
 		below = growth
 	}
@@ -129,19 +82,19 @@ func (s *stream) compare(p *point, countsInFull bool) comparison {
 		baseline: !s.known && !countsInFull,
 		shared:   len(p.samples),
 	}
-	if s.known && p.bounds != s.layout.bounds {
+	if s.known && p.bounds != s.bounds {
 		c.shared = min(c.shared, firstBucketSample)
 	}
 	fell, certain := s.fell(p, c.shared)
-	countOrder := p.samples[countSample].value.Cmp(s.values[countSample].value)
+	countOrder := p.samples[countSample].value.Cmp(s.value(countSample))
 
 	if p.start == 0 && c.later {
 		// A restarted sender has the same stream, so only a lower value reveals the restart. But a merged point
 		// also falls if it lacks one of its parts, and inexact buckets prove nothing.
-		flags := p.flags | s.layout.flags
+		flags := p.flags | s.flags
 		c.restart = certain && flags&merged == 0 && (countOrder < 0 || flags&inexactBuckets == 0)
 		// An additional part may be a series that has been counting for years.
-		c.baseline = c.baseline || min(p.parts, maxParts) > s.layout.parts
+		c.baseline = c.baseline || p.parts > s.parts
 	}
 	// The count orders the points even if the sender's clock was set back.
 	c.newest = c.restart || c.baseline || countOrder > 0 || countOrder == 0 && c.later
@@ -150,7 +103,7 @@ func (s *stream) compare(p *point, countsInFull bool) comparison {
 	twoValues := p.time == s.time && countOrder != 0
 	p.warnings[Falling] = unexplainedFall || twoValues
 	p.warnings[MergedWithoutStart] = p.start == 0 && p.flags&merged != 0
-	lateBaseline := s.known && p.flags&^s.layout.flags&unknownStart != 0
+	lateBaseline := s.known && p.flags&^s.flags&unknownStart != 0
 	p.warnings[MissingBaseline] = lateBaseline && p.samples[countSample].value.Sign() > 0
 	return c
 }
@@ -158,8 +111,8 @@ func (s *stream) compare(p *point, countsInFull bool) comparison {
 // sumFell reports whether a histogram without a start time has a lower sum than its stream. Negative observations
 // can cause that, but a restart that the count does not reveal is more likely.
 func (s *stream) sumFell(p *point) bool {
-	return p.start == 0 && !p.metric.isSum && p.has(sumSample) && s.values[sumSample].stored &&
-		p.samples[sumSample].value.Cmp(s.values[sumSample].value) < 0
+	return p.start == 0 && !p.metric.isSum && p.has(sumSample) && s.flags&hasSum != 0 &&
+		p.samples[sumSample].value.Cmp(s.value(sumSample)) < 0
 }
 
 // diff fills in one change for each sample of p, sets its warnings, and returns the outcome.
@@ -193,8 +146,7 @@ func (s *stream) diff(p *point, countsInFull bool, changes []change) Outcome {
 
 // sampleChange returns the change for the sample at position i. It returns false if the increment overflows.
 func (s *stream) sampleChange(p *point, i int, c comparison) (_ change, ok bool) {
-	stored := &s.values[i]
-	from, to := stored.value, p.samples[i].value
+	from, to := s.value(i), p.samples[i].value
 	if c.restart || c.baseline {
 		from = quipu.Decimal{}
 	}
@@ -205,36 +157,37 @@ func (s *stream) sampleChange(p *point, i int, c comparison) (_ change, ok bool)
 	case i == sumSample && (!p.has(i) || !c.newest): // a sum can fall, so it follows the newest point that has one
 		to = from
 	case i == sumSample:
-		firstSum = !stored.stored
+		firstSum = s.flags&hasSum == 0
 	}
 	// If the earlier points had observations but no sum, the first sum is a baseline.
-	if c.baseline || firstSum && !c.restart && s.values[countSample].value.Sign() > 0 {
+	if c.baseline || firstSum && !c.restart && s.value(countSample).Sign() > 0 {
 		from = to
 	}
 	increment, ok := to.Sub(from)
-	return change{next: to, increment: increment, store: firstSum || to != stored.value}, ok
+	return change{next: to, increment: increment, store: firstSum || to != s.value(i)}, ok
 }
 
-// update applies the result of diff, and appends the operations that store it.
-func (s *stream) update(ops []store.Op, tenant string, p *point, changes []change) []store.Op {
+// update applies the result of diff.
+func (s *stream) update(p *point, changes []change) {
+	if s.known {
+		s.resumed = s.pace().advance(p.time).resumed
+	} else if p.catchUp {
+		s.resumed = p.time
+	}
 	if !s.known || changes[len(changes)-1].store {
-		s.layout.bounds, s.layout.values = p.bounds, max(s.layout.values, len(changes))
+		s.bounds = p.bounds
 	}
-	s.layout.flags |= p.flags
-	s.layout.parts = min(max(s.layout.parts, p.parts), maxParts)
-	s.known, s.time = true, max(s.time, p.activeTime())
-	op := store.Op{Kind: store.OpSet, Tenant: tenant, Name: s.timeName}
-	if !s.guarded {
-		s.guarded, op.Options = true, &store.Options{If: s.guard}
+	s.flags, s.parts, s.time = s.flags|p.flags, max(s.parts, p.parts), max(s.time, p.activeTime())
+	s.known, s.updated = true, true
+	if missing := len(changes) - len(s.values); missing > 0 {
+		s.values = slices.Concat(s.values, make([]quipu.Decimal, missing))
 	}
-	op.Value = quipu.NewDecimal(s.time, s.layout.fraction())
-	ops = append(ops, op)
 	for i := range changes {
-		if v := &s.values[i]; changes[i].store {
-			v.value, v.stored = changes[i].next, true
-			op := store.Op{Kind: store.OpSet, Tenant: tenant, Name: v.name, Value: v.value}
-			ops = append(ops, op)
+		if changes[i].store {
+			s.values[i] = changes[i].next
 		}
 	}
-	return ops
+	if len(changes) > sumSample && changes[sumSample].store {
+		s.flags |= hasSum
+	}
 }

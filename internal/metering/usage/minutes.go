@@ -12,21 +12,43 @@ import (
 	"github.com/quipudb/quipu/internal/store"
 )
 
-// Minute rollups exist only for some metrics, labels and times; see metering.Convention. A query for
-// anything else would find no rollups. It must fail, because an empty report means 0.
+// Minute rollups exist only for some metrics, labels and times; see metering.Convention. The same holds for all
+// rollups of buckets. A query for anything else would find no rollups. It must fail, because an empty report means 0.
 
 // checkMinutes returns an error unless minute rollups have the metric and the labels of q.
 func (q *Query) checkMinutes() error {
 	convention := metering.ConventionOf(q.metric)
 	if convention == nil || q.kind == store.TypeSet {
-		return quipu.Invalid("step", "must be hour or longer: minutes are kept only for the counts "+
-			"and sums of request metrics, such as http_server_request_duration_seconds_count")
+		return quipu.Invalid("step", "must be hour or longer: minutes are kept only for "+
+			"request metrics, such as http_server_request_duration_seconds_count")
 	}
 	kept := convention.Labels()
-	notKept := func(field, name string) error {
-		return quipu.Invalid(field, "cannot use %.64q: minutes are kept only by %s; use step=hour",
-			name, strings.Join(kept, ", "))
+	if err := q.checkLabels(kept, "minutes are kept only by "+strings.Join(kept, ", ")+"; use step=hour"); err != nil {
+		return err
 	}
+	for _, name := range slices.Sorted(maps.Keys(q.filters)) {
+		for _, value := range q.filters[name] {
+			if stored := convention.ReduceValue(quipu.Label{Name: name, Value: value}); stored != value {
+				return quipu.Invalid("label", "cannot select %s=%.64q: minutes are kept only with %q "+
+					"in place of that value; use step=hour", name, value, stored)
+			}
+		}
+	}
+	return nil
+}
+
+// checkBuckets returns an error unless the rollups of a request metric's buckets have the step and the labels of q.
+func (q *Query) checkBuckets() error {
+	if q.step > metering.Hour {
+		return quipu.Invalid("step", "must be minute or hour: buckets are not kept for longer periods")
+	}
+	kept := []string{metering.JobLabel, metering.BoundLabel, metering.AboveLabel}
+	return q.checkLabels(kept, "buckets are kept only by "+strings.Join(kept, ", "))
+}
+
+// checkLabels returns an error with the given reason if q uses a subject, or a label that is not in kept.
+func (q *Query) checkLabels(kept []string, reason string) error {
+	notKept := func(field, name string) error { return quipu.Invalid(field, "cannot use %.64q: %s", name, reason) }
 	if q.subject != "" {
 		return notKept("subject", q.subject)
 	}
@@ -38,12 +60,6 @@ func (q *Query) checkMinutes() error {
 	for _, name := range slices.Sorted(maps.Keys(q.filters)) {
 		if !slices.Contains(kept, name) {
 			return notKept("label", name)
-		}
-		for _, value := range q.filters[name] {
-			if stored := convention.ReduceValue(quipu.Label{Name: name, Value: value}); stored != value {
-				return quipu.Invalid("label", "cannot select %s=%.64q: minutes are kept only with %q "+
-					"in place of that value; use step=hour", name, value, stored)
-			}
 		}
 	}
 	return nil

@@ -6,8 +6,9 @@ import (
 )
 
 const (
-	requestCount = "http_server_requests_seconds_count"
-	byMinute     = "step=minute&name=" + requestCount
+	requestCount   = "http_server_requests_seconds_count"
+	requestBuckets = "http_server_requests_seconds_bucket"
+	byMinute       = "step=minute&name=" + requestCount
 )
 
 func TestMinutes(t *testing.T) {
@@ -41,21 +42,25 @@ func TestMinutes(t *testing.T) {
 func TestMinutesThatAreNotKept(t *testing.T) {
 	f := newFixture(t, "UTC", "2026-04-01T12:00:30Z")
 	for query, want := range map[string]string{
-		"step=minute&name=calls":                               "step must be hour or longer",
-		"step=minute&name=http_server_requests_seconds_bucket": "step must be hour or longer",
-		byMinute + "&kind=set":                                 "step must be hour or longer",
-		byMinute + "&by=job,uri":                               `by cannot use "uri"`,
-		byMinute + "&by=http_status_code":                      `by cannot use "http_status_code"`,
-		byMinute + "&by=*":                                     `by cannot use "*"`,
-		byMinute + "&by=subject":                               `by cannot use "subject"`,
-		byMinute + "&subject=ann":                              "subject cannot use",
-		byMinute + "&label=uri=":                               `label cannot use "uri"`,
-		byMinute + "&label=exception=Timeout":                  `only with "_OTHER"`,
-		byMinute + "&label=status=UNKNOWN":                     `only with ""`,
-		byMinute + "&from=2026-04-01T09:59:00Z":                "before 2026-04-01T10:00:00Z have expired",
-		byMinute + "&to=2026-04-01T10:00:00Z":                  "to is too early",
-		byMinute + "&from=2026-04-01T11:00:01Z":                "from is not the start of a whole minute",
-		byMinute + "&to=2026-04-01T11:00:01Z":                  "to is not the start of a whole minute",
+		"step=minute&name=calls":                              "step must be hour or longer",
+		"step=minute&name=db_seconds_bucket":                  "step must be hour or longer",
+		"name=" + requestBuckets:                              "step must be minute or hour",
+		"step=total&name=" + requestBuckets:                   "step must be minute or hour",
+		"step=hour&by=le,uri&name=" + requestBuckets:          `by cannot use "uri"`,
+		"step=minute&label=status=500&name=" + requestBuckets: `label cannot use "status"`,
+		byMinute + "&kind=set":                                "step must be hour or longer",
+		byMinute + "&by=job,uri":                              `by cannot use "uri"`,
+		byMinute + "&by=http_status_code":                     `by cannot use "http_status_code"`,
+		byMinute + "&by=*":                                    `by cannot use "*"`,
+		byMinute + "&by=subject":                              `by cannot use "subject"`,
+		byMinute + "&subject=ann":                             "subject cannot use",
+		byMinute + "&label=uri=":                              `label cannot use "uri"`,
+		byMinute + "&label=exception=Timeout":                 `only with "_OTHER"`,
+		byMinute + "&label=status=UNKNOWN":                    `only with ""`,
+		byMinute + "&from=2026-04-01T09:59:00Z":               "before 2026-04-01T10:00:00Z have expired",
+		byMinute + "&to=2026-04-01T10:00:00Z":                 "to is too early",
+		byMinute + "&from=2026-04-01T11:00:01Z":               "from is not the start of a whole minute",
+		byMinute + "&to=2026-04-01T11:00:01Z":                 "to is not the start of a whole minute",
 	} {
 		f.expectError(query, want)
 	}

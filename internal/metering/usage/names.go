@@ -19,6 +19,8 @@ const afterAll = "~"
 
 // Names returns up to maxNames metrics that have history and start with prefix, in the order of their rollups. after is
 // empty for the first page. next is the value of after for the next page, or empty after the last page.
+//
+// It omits the buckets of request metrics, because most reports cannot use them. See checkBuckets.
 func (r *Reporter) Names(
 	ctx context.Context, prefix, after string, maxNames int,
 ) (names []Name, next string, err error) {
@@ -52,10 +54,12 @@ func (r *Reporter) names(
 			if !ok || e.Name < req.After {
 				continue
 			}
-			if len(names) == maxNames {
-				return names, req.After, nil
+			if rollup.Kind == store.TypeSet || !metering.IsRequestBuckets(rollup.Metric) {
+				if len(names) == maxNames {
+					return names, req.After, nil
+				}
+				names = append(names, Name{rollup.Metric, rollup.Kind})
 			}
-			names = append(names, Name{rollup.Metric, rollup.Kind})
 			req.After = rollup.KindPrefix() + afterAll
 		}
 		if !page.More {

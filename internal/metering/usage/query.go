@@ -205,7 +205,10 @@ func (q *Query) parseStep(params url.Values) error {
 			return quipu.Invalid("step", "must be minute, hour, day, week, month, year or total, not %.64q", name)
 		}
 	}
-	if q.step == metering.Minute {
+	switch {
+	case q.kind != store.TypeSet && metering.IsRequestBuckets(q.metric):
+		return q.checkBuckets()
+	case q.step == metering.Minute:
 		return q.checkMinutes()
 	}
 	return nil

@@ -170,7 +170,7 @@ func routeCases() []Case {
 		get("listQuotas", tenantPath+"/quotas"+page), get("listReservations", tenantPath+"/reservations"+page),
 		get("scrapeQuotas", tenantPath+"/metrics/quotas"),
 		get("scrapeTenant", tenantPath+"/metrics?max_idle=1h"), export("", limit.BatchOps, http.StatusOK),
-		{Operation: "exportMetricsGRPC", Encode: exportGRPC},
+		{Operation: "exportMetricsGRPC", Encode: exportGRPC}, get("listServices", tenantPath+"/services"+page),
 
 		get("listNodes", "/v1/nodes"), get("getClock", "/v1/clock"), get("backup", "/v1/backup"),
 		get("status", "/v1/status"), get("getToken", "/v1/token"),
