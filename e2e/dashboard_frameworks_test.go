@@ -19,6 +19,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/credentials/insecure"
 	healthpb "google.golang.org/grpc/health/grpc_health_v1"
+	grpcplugin "google.golang.org/grpc/stats/opentelemetry"
 	"google.golang.org/grpc/status"
 
 	"github.com/quipudb/quipu/internal/testutil/repo"
@@ -29,28 +30,36 @@ func TestDashboardFrameworks(t *testing.T) {
 	s, b := startWithTab(t, "#cluster", "")
 	for service, conventions := range map[string]string{"cart": "", "old": "rpc/old", "dup": "rpc/dup"} {
 		t.Setenv("OTEL_SEMCONV_STABILITY_OPT_IN", conventions)
-		runGRPCService(t, b.origin, service)
+		runGRPCService(t, b.origin, service, func(provider *sdkmetric.MeterProvider) grpc.ServerOption {
+			return grpc.StatsHandler(otelgrpc.NewServerHandler(otelgrpc.WithMeterProvider(provider)))
+		})
 	}
+	runGRPCService(t, b.origin, "plugin", func(provider *sdkmetric.MeterProvider) grpc.ServerOption {
+		metrics := grpcplugin.MetricsOptions{MeterProvider: provider}
+		return grpcplugin.ServerOption(grpcplugin.Options{MetricsOptions: metrics})
+	})
 	runPythonService(t, b.origin, "starlette", "opentelemetry-instrument uvicorn starlette_app:app")
 	_, django, _ := strings.Cut(metricsGuideBlocks(t, "Django")[0], "\n") // without pip install
 	runPythonService(t, b.origin, "django", django)
 
 	b.click("nav [data-view=services]")
 	b.click("#services .name button")
-	b.wait(`rows('#services').map(row => row.slice(0, 4).join('|'))`, toJSON([]string{
+	b.wait(rowsWithoutStatus("#services")+`.map(row => row.slice(0, 4).join('|'))`, toJSON([]string{
 		"cart (gRPC)|17|6|35.3%", "django|20|5|25%", "dup (gRPC)|17|6|35.3%", "old (gRPC)|17|6|35.3%",
-		"starlette|20|3|15–25%",
+		"plugin (gRPC)|17|6|35.3%", "starlette|20|3|15–25%",
 	}))
+	b.click("#warning-summary")
 	b.wait(`all('#warnings p').map(p => p.textContent.split('.')[0])`,
 		`["The outcome of 2 of the requests of starlette is unknown"]`)
 	b.checkLayouts("frameworks")
-	for _, service := range []string{"cart (gRPC)", "old (gRPC)"} {
+	for _, service := range []string{"cart (gRPC)", "old (gRPC)", "plugin (gRPC)"} {
 		followService(b, service)
 		b.wait(`rows('#routes')[0][0]`, "grpc.health.v1.Health/Check")
-		b.wait(`text('#routes .bad')`, "DATA_LOSS|DEADLINE_EXCEEDED|INTERNAL|UNAVAILABLE|UNIMPLEMENTED|UNKNOWN")
+		b.wait(`text('#routes .bad')`,
+			"DATA_LOSS: 1|DEADLINE_EXCEEDED: 1|INTERNAL: 1|UNAVAILABLE: 1|UNIMPLEMENTED: 1|UNKNOWN: 1")
 	}
 	followService(b, "starlette")
-	b.wait(`rows('#routes').at(-1).slice(1, 3)`, `["(no status)","2"]`)
+	b.wait(`text('#routes span.warning')`, "(no status): 2")
 	if names := s.mustRun("list"); strings.Contains(names, "127.0.0.1") {
 		t.Errorf("a series has an address:\n%.2000s", names)
 	}
@@ -67,7 +76,7 @@ func (codeServer) Check(_ context.Context, req *healthpb.HealthCheckRequest) (*h
 }
 
 // runGRPCService answers one call with each of the 17 status codes, and exports the metrics.
-func runGRPCService(t *testing.T, quipuURL, name string) {
+func runGRPCService(t *testing.T, quipuURL, name string, instrument func(*sdkmetric.MeterProvider) grpc.ServerOption) {
 	check := func(err error) {
 		t.Helper()
 		if err != nil {
@@ -80,7 +89,7 @@ func runGRPCService(t *testing.T, quipuURL, name string) {
 	provider := sdkmetric.NewMeterProvider(
 		sdkmetric.WithResource(resource.NewSchemaless(attribute.String("service.name", name))),
 		sdkmetric.WithReader(sdkmetric.NewPeriodicReader(exporter)))
-	server := grpc.NewServer(grpc.StatsHandler(otelgrpc.NewServerHandler(otelgrpc.WithMeterProvider(provider))))
+	server := grpc.NewServer(instrument(provider))
 	healthpb.RegisterHealthServer(server, codeServer{})
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	check(err)

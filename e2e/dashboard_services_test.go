@@ -72,22 +72,37 @@ func (c httpConvention) export(s *server, at time.Time, points ...httpPoint) {
 	postOTLP(s.t, s, toJSON(jsonObject{"resourceMetrics": resources}))
 }
 
-// waitForRows waits until a table has the rows want. Each has its first five cells, separated by "|".
+// rowsWithoutStatus returns a JavaScript expression for the rows of a table, without the status of a service.
+func rowsWithoutStatus(table string) string {
+	if table == "#services" {
+		return `rows('#services').map(row => row.toSpliced(1, 1))`
+	}
+	return fmt.Sprintf(`rows(%q)`, table)
+}
+
+// waitForRows waits until a table has the rows want. Each has these cells, separated by "|": the name, the
+// requests, the errors, the error rate and the mean latency.
 func waitForRows(b *tab, table string, want ...string) {
 	b.t.Helper()
-	b.wait(fmt.Sprintf(`rows(%q).map(row => row.slice(0, 5).join('|')).join('\n')`, table), strings.Join(want, "\n"))
+	b.wait(rowsWithoutStatus(table)+`.map(row => row.slice(0, 5).join('|')).join('\n')`, strings.Join(want, "\n"))
+}
+
+// waitForStatuses waits until the routes have the given requests by status.
+func waitForStatuses(b *tab, want ...string) {
+	b.t.Helper()
+	b.wait(`rows('#routes').map(row => row.at(-1))`, toJSON(want))
 }
 
 // followService opens a service from the list, and checks that its totals and its routes agree with its row there.
 func followService(b *tab, name string) {
 	b.t.Helper()
 	b.run(`$('#all-services').click()`)
-	row := fmt.Sprintf(`rows('#services').find(row => row[0] === %s)`, toJSON(name))
+	row := fmt.Sprintf(`%s.find(row => row[0] === %s)`, rowsWithoutStatus("#services"), toJSON(name))
 	b.wait(row+" !== undefined", "true")
 	want := b.run(row + `.slice(0, 5).join('|')`)
 	b.run(fmt.Sprintf(`all('#services a').find(link => link.textContent === %s).click()`, toJSON(name)))
-	b.wait(`text('h1, #service-totals .exact')`, want)
-	b.wait(`rows('#routes').reduce((sum, row) => sum + BigInt(row[2].replaceAll(',', '')), 0n).toLocaleString('en-US')`,
+	b.wait(`text('#service-name, #service-totals .exact')`, want)
+	b.wait(`rows('#routes').reduce((sum, row) => sum + BigInt(row[1].replaceAll(',', '')), 0n).toLocaleString('en-US')`,
 		b.run(`text('#total-requests')`))
 }
 
@@ -110,8 +125,8 @@ func testDashboardServices(t *testing.T) {
 		httpPoint{namespace: "shop", service: "web", host: "b", status: "404", errorType: "NotFound", count: 14, sum: 0.014})
 	waitForRows(b, "#services", "shop/web|120|6|5%|100 ms")
 	followService(b, "shop/web")
-	waitForRows(b, "#routes", "/cart|200|100|10 ms", "/cart|503|4|500 ms",
-		"(no route)|404|14|1 ms", "/pay|Timeout|2|4.49 s")
+	waitForRows(b, "#routes", "/cart|104|4|3.85%|28.8 ms", "(no route)|14|0|0%|1 ms", "/pay|2|2|100%|4.49 s")
+	waitForStatuses(b, "200: 100 · 503: 4", "404: 14", "Timeout: 2")
 	waitForRows(b, "#hosts", "a|100|0|0%|10 ms", "b|20|6|30%|550 ms")
 	b.checkLayouts("service")
 
@@ -132,13 +147,16 @@ func testDashboardServices(t *testing.T) {
 	waitForRows(b, "#services", "(no service name)|9,007,199,254,740,993|0|0%|–",
 		"bridge|10|0|0%|200 ms", "dup|8|0|0%|5 ms",
 		"mixed|2|2|100%|4 ms", "python|10|10|100%|7 ms", "shop/web|120|6|5%|100 ms", "spring|4|1|25–50%|3 ms")
-	b.wait(`[text('#services .uncertain'), all('#warnings p').length]`, `["spring",1]`)
+	b.wait(`[text('#services .uncertain'), text('#warning-summary'), all('#warnings p').length]`,
+		`["spring","Some figures may be incomplete, because of unknown outcomes",0]`)
+	b.click("#warning-summary")
+	b.wait(`all('#warnings p a').map(link => link.hash)`, `["#unknown-outcomes"]`)
 	b.wait(`text('#report-range').endsWith('several metrics report them: 8 of the requests')`, "true")
 	b.checkLayouts("services")
 	for _, name := range []string{"(no service name)", "dup", "spring", "python"} {
 		followService(b, name)
 	}
-	b.wait(`[rows('#routes'), rows('#hosts')]`, `[[["/items/{id}","500","10","7 ms"]],[]]`)
+	b.wait(`[rows('#routes'), rows('#hosts')]`, `[[["/items/{id}","10","10","100%","7 ms","500: 10"]],[]]`)
 
 	points := []httpPoint{{service: "dup", route: "/", status: "200", count: 1}} // its conventions now disagree
 	for i := range 250 {
@@ -146,7 +164,7 @@ func testDashboardServices(t *testing.T) {
 	}
 	olderOTel.export(s, now, points...)
 	followService(b, "wide")
-	b.wait(`rows('#routes').slice(200)`, `[["(50 other routes)","200","50","1 ms"]]`)
+	b.wait(`rows('#routes').slice(200)`, `[["(50 other routes)","50","0","0%","1 ms","200: 50"]]`)
 
 	for _, name := range []string{"__proto__", " <img src=x onerror=alert(1)>,\"\\%2F&a=b#\u202e"} {
 		currentOTel.export(s, now, httpPoint{service: name, route: name, host: name, status: "200", count: 1})
@@ -164,7 +182,7 @@ func testDashboardServices(t *testing.T) {
 		httpPoint{service: "bridge", status: "201", count: 1, sum: 9e18},
 		httpPoint{service: "bridge", status: "500", count: 1, sum: 9e18})
 	b.click("#all-services")
-	b.wait(`rows('#services').find(row => row[0] === 'bridge')?.slice(1, 5).join('|')`, "12|1|8.33%|–")
+	b.wait(`rows('#services').find(row => row[0] === 'bridge')?.slice(2, 6).join('|')`, "12|1|8.33%|–")
 }
 
 // exportPrometheus sends a delta point for each line, which has a metric, its value and its labels, as in
@@ -213,17 +231,19 @@ func testDashboardPrometheusServices(t *testing.T) {
 		histogram+"50 handler=/a")
 	waitForRows(b, "#services",
 		"counter|4|1|25%|–", "histogram|5|1|20%|20 ms", "both|100|10|10%|20 ms", "changed|100|5|5%|20 ms")
-	b.wait(`[text('#services .failing'), all('#services .uncertain, #warnings p').length]`, `["25%|20%|10%|10%",0]`)
+	b.wait(`[text('#services .failing'), all('#services .uncertain, #warnings').length]`, `["25%|20%|10%|10%",0]`)
 
 	followService(b, "counter")
-	waitForRows(b, "#routes", "/a|2xx|3|–", "/a|5xx|1|–")
+	waitForRows(b, "#routes", "/a|4|1|25%|–")
+	waitForStatuses(b, "2xx: 3 · 5xx: 1")
 	followService(b, "histogram")
-	waitForRows(b, "#routes", "/a|200|4|20 ms", "/a|502|1|20 ms")
+	waitForRows(b, "#routes", "/a|5|1|20%|20 ms")
 	followService(b, "both")
-	waitForRows(b, "#routes", "/a|200|90|20 ms", "/a|500|10|20 ms")
+	waitForRows(b, "#routes", "/a|100|10|10%|20 ms")
 	waitForRows(b, "#hosts", "web1|90|0|0%|20 ms", "web2|10|10|100%|20 ms")
-	b.run(`location.hash = '#services?tenant=default&service=changed'`)
-	waitForRows(b, "#routes", "/a|(all)|50|20 ms", "/a|200|95|20 ms", "/a|503|5|–")
+	followService(b, "changed")
+	waitForRows(b, "#routes", "/a|100|5|5%|20 ms")
+	waitForStatuses(b, "200: 95 · 503: 5")
 }
 
 func testDashboardServiceHistory(t *testing.T) {
@@ -263,7 +283,7 @@ func testDashboardServiceHistory(t *testing.T) {
 	followService(b, "upgraded")
 	b.wait(`/disagree in 2 periods.* counts 80 .* omits 9 /.test(text('#warnings'))`, "true")
 	followService(b, "migrated")
-	b.wait(`[rows('#routes'), text('#warnings')]`, `[[["/","200","215","10 ms"]],""]`)
+	b.wait(`[rows('#routes'), text('#warnings')]`, `[[["/","215","0","0%","10 ms","200: 215"]],""]`)
 	checkBars(b, "#requests-chart", 100, 45, 70)
 
 	// The clocks of Lord Howe Island went back by 30 minutes on this day.
@@ -317,8 +337,8 @@ func testDashboardIncident(t *testing.T) {
 	}
 
 	b.click("nav [data-view=services]")
-	b.wait(`rows('#services').map(row => [row[0], ...row.slice(5)].join('|'))`, toJSON([]string{
-		"pay|2|0.5|25%", "cart (gRPC)|10|1|10%", "batch|0|0|–", "api|23|0|0%", "cart|1|0|0%",
+	b.wait(`rows('#services').map(row => [row[0], ...row.slice(7, 10)].join('|'))`, toJSON([]string{
+		"pay|2|0.5|25%", "cart (gRPC)|10|1|10%", "batch|–|–|–", "api|23|0|0%", "cart|1|0|0%",
 	}))
 	b.wait(`text('#services tr:has(.failing) th')`, "pay|cart (gRPC)")
 	b.wait(`text('.rate-window, #current-requests, #current-errors')`, "36|5 min mean|1.5|5 min mean")
@@ -329,17 +349,18 @@ func testDashboardIncident(t *testing.T) {
 		want   string
 	}{
 		{1, "api|batch|cart|cart (gRPC)|pay"},
-		{2, "api|cart (gRPC)|pay|cart|batch"},
-		{5, "cart|api|cart (gRPC)|pay|batch"}, // 1 s, 10 ms, 1 ms, and two without a latency
-		{5, "cart (gRPC)|api|cart|pay|batch"},
-		{5, "pay|cart (gRPC)|batch|api|cart"},
+		{3, "api|cart (gRPC)|pay|cart|batch"},
+		{6, "cart|api|cart (gRPC)|pay|batch"}, // 1 s, 10 ms, 1 ms, and two without a latency
+		{6, "cart (gRPC)|api|cart|pay|batch"},
+		{6, "pay|cart (gRPC)|batch|api|cart"},
 	} {
 		b.click(fmt.Sprintf("#services th:nth-child(%d) button", step.column))
 		b.wait(`text('#services tbody th')`, step.want)
 	}
 
 	followService(b, "cart (gRPC)")
-	waitForRows(b, "#routes", "Add|NOT_FOUND|15,120|1 ms", "Add|UNAVAILABLE|1,680|1 ms")
+	waitForRows(b, "#routes", "Add|16,800|1,680|10%|1 ms")
+	waitForStatuses(b, "NOT_FOUND: 15,120 · UNAVAILABLE: 1,680")
 	followService(b, "batch")
 	b.wait(`text('#requests-title')`, "Requests per minute")
 	checkBars(b, "#requests-chart", 10, 30, 20)

@@ -40,6 +40,7 @@ func TestDashboard(t *testing.T) {
 		"services":        testDashboardServices,
 		"service history": testDashboardServiceHistory,
 		"incident":        testDashboardIncident,
+		"outages":         testDashboardOutages,
 		"retention":       testDashboardServiceRetention,
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -57,7 +57,7 @@ func TestYearOfDeploys(t *testing.T) {
 	f.check("total")
 
 	b := openTab(t, "http://"+s.httpAddr, "#services?range=6h", "")
-	b.wait(`rows('#services').map(row => row.slice(1, 3).join()).join(' ')`,
+	b.wait(`rows('#services').map(row => row.slice(2, 4).join()).join(' ')`,
 		strings.Repeat("100,90 ", services-1)+"7,600,90")
 	b.wait(`text('#warnings').includes('A series limit removed the routes')`, "true")
 

@@ -59,6 +59,11 @@ const RPC = {
   methods: ['rpc_method'], routes: ['rpc_service'],
 };
 const OLDER_RPC = {...RPC, name: 'rpc.server.duration'};
+const GRPC_PLUGIN = {
+  name: 'grpc.server.call.duration', protocol: GRPC,
+  statuses: ['grpc_status'],
+  methods: ['grpc_method'], routes: [],
+};
 
 /**
  * The conventions, in order of preference. name is the sender's name for the histogram, and metric is Quipu's. unitMs is
@@ -80,6 +85,7 @@ export const CONVENTIONS = [
   {...RPC, metric: 'rpc_server_call_duration_milliseconds', unitMs: 1n},
   {...OLDER_RPC, metric: 'rpc_server_duration_milliseconds', unitMs: 1n},
   {...OLDER_RPC, metric: 'rpc_server_duration_seconds', unitMs: 1000n},
+  {...GRPC_PLUGIN, metric: 'grpc_server_call_duration_seconds', unitMs: 1000n},
 ];
 
 /** Identifies a service. A job that serves both protocols is two services. */
@@ -132,19 +138,21 @@ export function tallyOf(convention, labels, requests) {
 }
 
 /**
- * Adds up tallies. A tally has any of these exact values (see parseValue):
+ * Adds up tallies. A tally has any of these fields, whose numbers are exact values (see parseValue):
  *
  *   requests, errors  the number of requests, and of those that failed
  *   unknown           the number of requests that may have failed; see outcomeOf
  *   overflowed        the number of requests that lost labels to a series limit
  *   timed, ms         the number of requests whose duration is known, and the sum of these durations
+ *   observed          the number of requests in the histogram
+ *   buckets           an array of results of bucketOf (latency.js), which can lack some of the observed requests
  */
 export function total(tallies) {
-  const sum = {requests: 0n, errors: 0n, unknown: 0n, overflowed: 0n, timed: 0n, ms: 0n};
+  const sum = {requests: 0n, errors: 0n, unknown: 0n, overflowed: 0n, timed: 0n, ms: 0n, observed: 0n};
   for (const field of Object.keys(sum)) {
     for (const tally of tallies) sum[field] += tally[field] ?? 0n;
   }
-  return sum;
+  return {...sum, buckets: tallies.flatMap(tally => tally.buckets ?? [])};
 }
 
 /** Returns arrays of the items that have the same key, in order of first appearance. */

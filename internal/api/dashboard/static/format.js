@@ -45,10 +45,16 @@ export function formatRate(rate) {
 
 export const formatPercent = share => share == null ? NONE : `${significant.format(100 * share)}%`;
 
-export function formatLatency(ms) {
-  if (ms == null) return NONE;
-  return ms < 1000 ? `${significant.format(ms)} ms` : `${significant.format(ms / 1000)} s`;
+/** Returns a function that formats milliseconds with three digits, in a roundingMode of Intl.NumberFormat. */
+export function latencyFormat(roundingMode) {
+  const {format} = new Intl.NumberFormat('en-US', {maximumSignificantDigits: 3, roundingMode});
+  return ms => {
+    if (ms == null) return NONE;
+    return ms < 1000 ? `${format(ms)} ms` : `${format(ms / 1000)} s`;
+  };
 }
+
+export const formatLatency = latencyFormat('halfExpand');
 
 export function formatDuration(ms) {
   const units = [['d', 86_400_000], ['h', 3_600_000], ['min', 60_000]];

@@ -14,8 +14,14 @@ export const CHART_MINUTES = 60;
 /** The number of complete minutes that a rate covers. */
 export const RATE_MINUTES = 5;
 
+/** A service is silent if no point has arrived in this many complete minutes. */
+const SILENT_MINUTES = 5;
+
 /** Reports whether at least 1% of a tally's requests are errors. */
 export const isFailing = ({requests, errors}) => errors > 0n && 100n * errors >= requests;
+
+/** Is like isFailing, but counts the requests with an unknown outcome as errors. */
+export const mayBeFailing = ({requests, errors, unknown}) => isFailing({requests, errors: errors + unknown});
 
 /** Returns the minute that contains an RFC 3339 time, as the number of minutes since 1970. */
 export const minuteOf = time => Math.floor(Date.parse(time) / MINUTE_MS);
@@ -27,26 +33,39 @@ function totalOf(readings, first, end = Infinity) {
 
 /**
  * Describes one service at the time now. minutes holds its readings by minute, and history those by
- * hour or day. The result has these fields:
+ * hour or day. The last argument is its entry in GET /services, if it has one. The result has these fields:
  *
- *   minutes     the readings of the one convention that recent and rate use
- *   hasSeveral  true if the service has readings of other conventions too
- *   recent      the tally of the last RATE_MINUTES complete minutes, and of the time since
- *   failing     true if any convention is failing in that time
- *   rate        {requests, errors} per second, with the number of minutes that they cover; or null
- *               until the first minute of a new service is complete
+ *   minutes        the readings of the one convention that recent and rate use
+ *   hasSeveral     true if the service has readings of other conventions too
+ *   recent         the tally of the last RATE_MINUTES complete minutes, and of the time since
+ *   failing        true if any convention is failing in that time
+ *   rate           {requests, errors} per second, with the number of minutes that they cover; or null
+ *                  if the service is silent, or until its first minute is complete
+ *   silentMinutes  the minutes since the last point of a silent service, and otherwise 0
+ *   catchingUp     true from a catch-up until the end of the next minute
+ *
+ * The requests of a catch-up are in no minute, so only the later minutes are complete.
  */
-export function currentState(minutes, history, now) {
+export function currentState(minutes, history, now, {lastPoint, lastCatchUp} = {}) {
   const current = minuteOf(now);
-  const since = current - RATE_MINUTES;
+  const firstComplete = lastCatchUp ? minuteOf(lastCatchUp) + 1 : -Infinity;
+  // Until a later minute has requests, the earlier ones still count. Otherwise, a replica that catches
+  // up would hide the errors of the others.
+  const hasLater = totalOf(minutes, firstComplete).requests > 0n;
+  const since = Math.max(current - RATE_MINUTES, hasLater ? firstComplete : -Infinity);
   const [chosen = [], ...others] = busiestFirst(minutes, since);
   const tallies = [chosen, ...others].map(readings => totalOf(readings, since));
+  const recent = tallies.reduce(allowForErrors);
+  const silentMinutes = lastPoint && current - minuteOf(lastPoint) > SILENT_MINUTES ? current - minuteOf(lastPoint) : 0;
+  const first = Math.max(firstRateMinute(chosen, history, current), firstComplete);
   return {
     minutes: chosen,
     hasSeveral: others.length > 0,
-    recent: tallies.reduce(allowForErrors),
+    recent,
     failing: tallies.some(isFailing),
-    rate: meanRate(chosen, firstRateMinute(chosen, history, current), current),
+    rate: silentMinutes && !recent.requests ? null : meanRate(chosen, first, current),
+    silentMinutes,
+    catchingUp: firstComplete >= current,
   };
 }
 

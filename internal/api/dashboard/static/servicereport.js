@@ -4,18 +4,25 @@ import {Chart} from './chart.js';
 import {conventionNames, groups, serviceLabel, total} from './conventions.js';
 import {$, element, linkCell, setChildren, setText} from './dom.js';
 import {
-  approximate, formatCompact, formatLatency, formatPercent, formatRate, formatValue, plural, printable,
+  NONE, approximate, formatCompact, formatDuration, formatLatency, formatPercent, formatRate, formatValue, plural,
+  printable,
 } from './format.js';
-import {CHART_MINUTES, MINUTE_MS, RATE_MINUTES, isFailing, minuteOf, totalRate} from './minutes.js';
+import {formatPercentile, meanMs, percentile95} from './latency.js';
+import {CHART_MINUTES, MINUTE_MS, RATE_MINUTES, mayBeFailing, minuteOf, totalRate} from './minutes.js';
 import {STEPS, dateOf, periodsOf} from './periods.js';
-import {isUncertain, warningsOf} from './servicewarnings.js';
+import {isUncertain, summarize, warningsOf} from './servicewarnings.js';
 import {SortableTable} from './sortable.js';
 
 const MAX_TABLE_NAMES = 200; // of routes, and of nodes
 const OUTCOME_CLASSES = {success: '', error: 'bad', unknown: 'warning'};
 
 const shareOf = (tally, field) => tally.requests ? Number(tally[field]) / Number(tally.requests) : null;
-const meanMs = ({timed, ms}) => timed && ms ? Number(ms) / Number(timed) : null;
+
+/** Returns the bound of the 95th percentile as a number, or null. */
+function percentileMs(tally) {
+  const {atMostMs, aboveMs} = percentile95(tally);
+  return atMostMs ?? aboveMs ?? null;
+}
 
 const shareSeries = (field, label, color) => ({
   label, color,
@@ -38,7 +45,10 @@ const CHARTS = [
   },
   {
     id: 'latency-chart', bars: false, formatY: formatLatency,
-    series: [{label: 'Mean latency', color: 2, value: meanMs, text: tally => formatLatency(meanMs(tally))}],
+    series: [
+      {label: 'Mean latency', color: 2, value: meanMs, text: tally => formatLatency(meanMs(tally))},
+      {label: '95th percentile', color: 4, value: percentileMs, text: tally => formatPercentile(percentile95(tally))},
+    ],
   },
 ];
 
@@ -67,14 +77,15 @@ export class ServiceReport {
       ...services.some(({current}) => current.hasSeveral) ? ['Minutes count one metric per service'] : [],
       ...describeDuplicates(readings),
     ].join(' · '));
-    const warnings = warningsOf(readings, report.services.flatMap(({history}) => history));
-    setChildren($('warnings'), warnings, () => element('p', 'uncertain'), setText);
-    showTotals(total(readings), services.map(({current}) => current));
+    showWarnings(warningsOf(readings, report.services.flatMap(({history}) => history)));
+    showCurrent(services);
+    showTotals(total(readings));
+    showStatus(service);
 
     $('service-list').hidden = Boolean(service);
     this.#services.setRows(services.map(own => serviceRow(own, hrefOf(own.id))));
     $('route-list').hidden = !breakdown.length;
-    this.#routes.setRows(busiest(breakdown, 'route').flatMap(routeRows));
+    this.#routes.setRows(busiest(breakdown, 'route').map(routeRow));
     $('host-list').hidden = !breakdown.some(tally => tally.node);
     this.#hosts.setRows(busiest(breakdown, 'node').map(nodeRow));
 
@@ -89,6 +100,7 @@ export class ServiceReport {
   #drawCharts(step, periods) {
     setText($('requests-title'), `Requests per ${step}`);
     $('unknown-legend').hidden = !periods.some(period => period.unknown);
+    $('percentile-legend').hidden = periods.every(period => percentileMs(period) === null);
     const x = periods.map(period => period.x);
     for (const [index, {series, bars, formatY}] of CHARTS.entries()) {
       this.#charts[index].draw({
@@ -104,15 +116,30 @@ export class ServiceReport {
 }
 
 /**
- * Orders services for an incident: those that are failing, those whose recent requests may have failed,
- * and those that failed within the range. The others follow by name, so that their rows do not move.
+ * Orders services for an incident: those that are or may be failing, the silent ones, the slow ones, and
+ * those that failed within the range. The others follow by name, so that their rows do not move.
  */
 export function byUrgency(a, b) {
-  const unknown = ({current}) => shareOf(current.recent, 'unknown') ?? 0;
-  const failing = service => service.current.failing ? shareOf(service.current.recent, 'errors') + unknown(service) : 0;
-  const failed = ({history}) => Number(isFailing(total(history)));
-  return failing(b) - failing(a) || unknown(b) - unknown(a) || failed(b) - failed(a) ||
+  const failing = ({current: {failing, recent}}) =>
+    failing || mayBeFailing(recent) ? shareOf(recent, 'errors') + shareOf(recent, 'unknown') : 0;
+  const silent = ({current}) => current.silentMinutes && 1 / current.silentMinutes; // the latest to fall silent is first
+  const slow = service => Number(service.slow);
+  const failed = ({history}) => Number(mayBeFailing(total(history)));
+  return failing(b) - failing(a) || silent(b) - silent(a) || slow(b) - slow(a) || failed(b) - failed(a) ||
     serviceLabel(a.id).localeCompare(serviceLabel(b.id), 'en');
+}
+
+/** Returns the cell that says what is wrong with a service now. Its text is empty if nothing is. */
+export function statusCell({current: {failing, recent, silentMinutes, catchingUp}, slow}) {
+  const text = [
+    failing && 'Failing',
+    !failing && mayBeFailing(recent) && 'May be failing',
+    silentMinutes && `No data for ${formatDuration(silentMinutes * MINUTE_MS)}`,
+    slow && 'Slow',
+    catchingUp && 'Catching up',
+  ].filter(Boolean).join(' · ');
+  if (failing || silentMinutes) return {text, sortKey: text, className: 'bad'};
+  return {text, sortKey: text || null, className: slow || mayBeFailing(recent) ? 'warning' : 'muted'};
 }
 
 /** Returns the periods of the report's range, for a chart. A day can consist of hourly readings. */
@@ -137,16 +164,46 @@ function totalsByMinute({now, timeZone}, readings) {
   });
 }
 
-/** Shows the tiles. states holds the result of currentState for each service. */
-function showTotals(tally, states) {
-  const ids = ['total-requests', 'total-errors', 'total-error-rate', 'total-latency'];
-  for (const [i, {text}] of tallyCells(tally).entries()) setText($(ids[i]), text);
+/** Shows the status of the selected service beside its name. service is undefined for the list. */
+function showStatus(service) {
+  const {text, className} = service ? statusCell(service) : {text: '', className: ''};
+  setText($('service-status'), text);
+  $('service-status').className = `badge ${className}`;
+}
+
+function showWarnings(warnings) {
+  $('warnings').hidden = !warnings.length;
+  setText($('warning-summary'), summarize(warnings));
+  setChildren($('warning-list'), warnings, () => element('p', ''), (paragraph, {text, remedy}) => {
+    if (paragraph.firstChild?.textContent === `${text} ` && paragraph.lastChild.href === remedy) return;
+    paragraph.replaceChildren(`${text} `, Object.assign(element('a', '', 'How to fix this'), {href: remedy}));
+  });
+}
+
+/** Shows the tiles of the whole range. */
+function showTotals(tally) {
+  const ids = ['total-requests', 'total-errors', 'total-error-rate', 'total-latency', 'total-percentile'];
+  for (const [i, {text}] of [...tallyCells(tally), percentileCell(tally)].entries()) setText($(ids[i]), text);
+}
+
+/** Shows the tiles of the last minutes. */
+function showCurrent(services) {
+  const states = services.map(({current}) => current);
   const rate = totalRate(states.map(state => state.rate));
-  setText($('current-requests'), formatRate(rate?.requests));
-  setText($('current-errors'), formatRate(rate?.errors));
-  $('current-errors').className = rate?.errors && states.some(state => state.failing) ? 'failing' : '';
+  const recent = total(states.map(state => state.recent));
+  const failing = states.some(state => state.failing);
+  const show = (id, text, className) => {
+    setText($(id), text);
+    $(id).className = className || '';
+  };
+  show('current-requests', formatRate(rate?.requests));
+  show('current-errors', formatRate(rate?.errors), rate?.errors && failing && 'failing');
+  show('current-error-rate', errorRateCell(recent).text, failing && 'failing');
+  show('current-latency', latencyCell(recent).text, services.some(({slow}) => slow) && 'slow');
+  show('current-percentile', percentileCell(recent).text);
+  const noRate = states.every(state => state.silentMinutes) ? 'no data' : 'needs a minute';
   for (const label of document.querySelectorAll('.rate-window')) {
-    setText(label, rate ? `${rate.minutes} min mean` : 'needs a minute');
+    setText(label, rate ? `${rate.minutes} min mean` : noRate);
   }
 }
 
@@ -169,35 +226,43 @@ function busiest(breakdown, field) {
 
 // The following functions return rows and cells for a SortableTable.
 
-function serviceRow({id, history, current}, href) {
+function serviceRow(service, href) {
+  const {id, history, current, slow} = service;
   const label = serviceLabel(id);
-  const errorRateNow = errorRateCell(current.recent);
-  if (current.failing) errorRateNow.className = 'failing';
+  const tally = total(history);
   return [
     {...linkCell(label, href), sortKey: label, className: history.some(isUncertain) ? 'uncertain' : ''},
-    ...tallyCells(total(history)),
+    statusCell(service),
+    ...tallyCells(tally),
+    percentileCell(tally),
     rateCell(current.rate, 'requests'),
     rateCell(current.rate, 'errors'),
-    errorRateNow,
+    {...errorRateCell(current.recent), ...current.failing && {className: 'failing'}},
+    {...latencyCell(current.recent), ...slow && {className: 'slow'}},
+    percentileCell(current.recent),
   ];
 }
 
-/** Returns one row for each status of a route. */
-function routeRows({label, tallies}) {
+function routeRow({label, tallies}) {
+  const tally = total(tallies);
+  if (!tally.requests) { // the histogram has other routes than the counter
+    const unknown = {text: NONE, sortKey: null, className: 'muted'};
+    return [textCell(label), unknown, unknown, unknown, latencyCell(tally), unknown];
+  }
+  return [textCell(label), ...tallyCells(tally), statusesCell(tallies.filter(({requests}) => requests))];
+}
+
+/** Returns a cell with the requests of each status, such as "200: 1,500 · 503: 4". */
+function statusesCell(tallies) {
   const sorted = tallies.toSorted((a, b) => a.status.localeCompare(b.status, 'en'));
-  return groups(sorted, ({status, outcome}) => `${outcome} ${status}`).map(group => {
-    const {status, outcome} = group[0];
-    const tally = total(group);
-    if (!tally.requests) { // the histogram has other labels than the counter
-      return [textCell(label), textCell(printable(status) || '(all)'), countCell(tally.timed), latencyCell(tally)];
-    }
-    return [
-      textCell(label),
-      {...textCell(printable(status) || '(no status)'), className: OUTCOME_CLASSES[outcome]},
-      countCell(tally.requests),
-      latencyCell(tally),
-    ];
-  });
+  const parts = groups(sorted, ({status, outcome}) => `${outcome} ${status}`).map(group => ({
+    text: `${printable(group[0].status) || '(no status)'}: ${formatValue(total(group).requests)}`,
+    className: OUTCOME_CLASSES[group[0].outcome],
+  }));
+  return {
+    ...textCell(parts.map(({text}) => text).join(' · ')),
+    render: () => parts.flatMap(({text, className}) => [' · ', element('span', className, text)]).slice(1),
+  };
 }
 
 const nodeRow = ({label, tallies}) => [textCell(label), ...tallyCells(total(tallies))];
@@ -210,6 +275,7 @@ function tallyCells(tally) {
 const textCell = text => ({text, sortKey: text});
 const countCell = count => ({text: formatValue(count), sortKey: count});
 const latencyCell = tally => ({text: formatLatency(meanMs(tally)), sortKey: meanMs(tally)});
+const percentileCell = tally => ({text: formatPercentile(percentile95(tally)), sortKey: percentileMs(tally)});
 
 /** Requests with an unknown outcome may have failed, so they turn the rate into a range, such as "2–12%". */
 export function errorRateCell(tally) {

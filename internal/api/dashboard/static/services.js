@@ -38,6 +38,7 @@ export function mountServices(token, viewSignal) {
     $('charts').value = byMinute ? 'minutes' : 'range';
     $('all-services').hidden = selected === null;
     $('all-services').href = hrefOf(null);
+    setText($('service-status'), '');
     setText($('service-name'), selected === null ? 'Services' : serviceLabel(selected));
 
     poll(async () => {

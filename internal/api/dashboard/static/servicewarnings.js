@@ -7,20 +7,36 @@ import {dateOf} from './periods.js';
 /** The number of services for which each kind of warning is spelled out. */
 const MAX_SERVICES = 3;
 
+const GUIDES = 'https://github.com/quipudb/quipu/blob/main/docs/guides/';
+
+/** The kinds of warnings. Each has a few words for the summary, and a link to its remedy. */
+export const KINDS = {
+  unknown: {topic: 'unknown outcomes', remedy: `${GUIDES}dashboard.md#unknown-outcomes`},
+  dispute: {topic: 'metrics that disagree', remedy: `${GUIDES}dashboard.md#several-metrics-for-one-service`},
+  overflow: {topic: 'a series limit', remedy: `${GUIDES}recovery.md#a-tenant-has-too-many-series`},
+};
+
 const isDisputed = reading => reading.disputedBy.length > 0 || reading.mayRepeat;
 
 /** Reports whether the requests or the errors of a result of chooseReadings may be wrong. */
 export const isUncertain = reading => isDisputed(reading) || reading.unknown > 0n;
 
-/** Returns the warnings for the readings on the page. all holds those of the whole tenant. */
+/** Returns the warnings for the readings on the page, as {text, topic, remedy}. all holds those of the tenant. */
 export function warningsOf(shown, all) {
   const anonymous = all.filter(reading => reading.overflowed && !reading.job);
+  const ofKind = (kind, texts) => texts.map(text => ({text, ...kind}));
   return [
-    ...perService(shown.filter(reading => reading.unknown), describeUnknown),
-    ...perService(shown.filter(isDisputed), describeDispute),
-    ...perService(shown.filter(reading => reading.overflowed && reading.job), describeOverflow),
-    ...anonymous.length ? [describeAnonymousOverflow(anonymous)] : [],
+    ...ofKind(KINDS.unknown, perService(shown.filter(reading => reading.unknown), describeUnknown)),
+    ...ofKind(KINDS.dispute, perService(shown.filter(isDisputed), describeDispute)),
+    ...ofKind(KINDS.overflow, perService(shown.filter(reading => reading.overflowed && reading.job), describeOverflow)),
+    ...ofKind(KINDS.overflow, anonymous.length ? [describeAnonymousOverflow(anonymous)] : []),
   ];
+}
+
+/** Returns one line for all warnings, or the empty string if there are none. */
+export function summarize(warnings) {
+  const topics = [...new Set(warnings.map(({topic}) => topic))];
+  return warnings.length ? `Some figures may be incomplete, because of ${new Intl.ListFormat('en').format(topics)}` : '';
 }
 
 /** Returns describe(label, readings) for the first services, and counts the others. */
@@ -42,14 +58,13 @@ function describeOverflow(label, readings) {
   const end = readings.at(-1).end.slice(0, 16).replace('T', ' ');
   return `A series limit removed the routes and nodes from ${formatValue(total(readings).overflowed)} ` +
     `of the requests of ${label}, all before ${end}. They still count. ` +
-    'The limit is Quipu’s or the SDK’s: see “A tenant has too many series” in the recovery guide.';
+    'The limit is Quipu’s or the SDK’s.';
 }
 
 /** An overflow series without a service name can hold the requests of any service. */
 function describeAnonymousOverflow(readings) {
   return `A series limit left ${formatValue(total(readings).overflowed)} of the tenant’s requests ` +
-    'without a service name, so the requests and errors of any service can be too low. ' +
-    'See “A tenant has too many series” in the recovery guide.';
+    'without a service name, so the requests and errors of any service can be too low.';
 }
 
 function describeDispute(label, readings) {

@@ -2,10 +2,11 @@
 
 import {APIError, get, list, tenantPath} from './api.js';
 import {
-  CONVENTIONS, agree, chooseReadings, findTransitions, groups, outcomeLabels, outcomeOf, routeOf, serviceID, tallyOf,
-  total,
+  CONVENTIONS, agree, chooseReadings, findTransitions, groups, outcomeLabels, outcomeOf, parseServiceID, routeOf,
+  serviceID, tallyOf, total,
 } from './conventions.js';
 import {formatInteger, parseValue} from './format.js';
+import {SLOW_EXTRA_MS, bucketOf, isSlow, meanMs} from './latency.js';
 import {CHART_MINUTES, MINUTE_MS, currentState, minuteOf} from './minutes.js';
 import {addDays, dateOf, startOfLast} from './periods.js';
 
@@ -16,9 +17,15 @@ const MAX_ROWS = 100_000;
 /** The hours of one day cost about as much as the days of a month, so only this many days are read by the hour. */
 const MAX_SPLIT_DAYS = 3;
 
+/** The usual latency of a service is that of this many hours before the current one. */
+const USUAL_HOURS = 24;
+
+const byService = readings => Map.groupBy(readings, reading => reading.service);
+
 /** The queries of one refresh. */
 export class Traffic {
-  #path;
+  #tenantPath;
+  #path; // of usage reports
   #signal;
   #clock; // the response of GET /time-zone
 
@@ -27,15 +34,16 @@ export class Traffic {
 
   static async open(tenant, signal) {
     const traffic = new Traffic();
-    traffic.#path = `${tenantPath(tenant)}/usage`;
+    traffic.#tenantPath = tenantPath(tenant);
+    traffic.#path = `${traffic.#tenantPath}/usage`;
     traffic.#signal = signal;
     const names = new Set();
-    for (const prefix of ['http_request', 'http_server_', 'rpc_server_']) {
+    for (const prefix of ['http_request', 'http_server_', 'rpc_server_', 'grpc_server_']) {
       const {entries} = await list(`${traffic.#path}/names`, 'names', {prefix, limit: MAX_NAMES}, signal);
       for (const {name} of entries) names.add(name);
     }
     traffic.conventions = CONVENTIONS.filter(({metric, counter}) => names.has(`${metric}_count`) || names.has(counter));
-    traffic.#clock = await get(`${tenantPath(tenant)}/time-zone`, {}, signal);
+    traffic.#clock = await get(`${traffic.#tenantPath}/time-zone`, {}, signal);
     return traffic;
   }
 
@@ -43,19 +51,25 @@ export class Traffic {
    * Returns {services, step, from, to, now, timeZone, shortened} for the last count hours or days.
    * shortened is true if the range starts later, because earlier periods have expired.
    *
-   * A service is {id, history, current}, with the results of chooseReadings and currentState.
+   * A service is {id, history, current, slow}, with the results of chooseReadings, currentState and isSlow.
    */
   async report({count, step}) {
     const {now, timeZone} = this.#clock;
-    const byService = readings => Map.groupBy(readings, reading => reading.service);
     const minutes = byService(await this.#readMinutes()); // first, so that the totals include them
     const {readings, from, shortened} = await this.#readLast({count, step});
     const confirmed = await this.#confirmDisputes(readings, step);
     const periods = byService(step === 'day' ? await this.#splitTransitions(confirmed) : confirmed);
+    const activity = await this.#readActivity();
     const services = [...new Set([...periods.keys(), ...minutes.keys()])].map(id => {
       const own = periods.get(id) ?? [];
-      return {id, history: chooseReadings(own), current: currentState(minutes.get(id) ?? [], own, now)};
+      const current = currentState(minutes.get(id) ?? [], own, now, activity.get(parseServiceID(id).job));
+      return {id, history: chooseReadings(own), current, slow: false};
     });
+    const mayBeSlow = services.filter(({current}) => meanMs(current.recent) >= SLOW_EXTRA_MS);
+    if (mayBeSlow.length) {
+      const usual = byService(await this.#readUsual(step === 'hour' ? {readings, from} : {readings: [], from: now}));
+      for (const service of mayBeSlow) service.slow = isSlow(service.current.recent, total(usual.get(service.id) ?? []));
+    }
     const to = step === 'day' ? addDays(dateOf(now), 1) : now;
     return {services, step, from, to, now, timeZone, shortened};
   }
@@ -80,6 +94,26 @@ export class Traffic {
       }
     }
     return tallies;
+  }
+
+  /** Returns the entries of GET /services by job. */
+  async #readActivity() {
+    const query = {limit: MAX_ROWS, pageSize: MAX_NAMES};
+    const {entries} = await list(`${this.#tenantPath}/services`, 'services', query, this.#signal);
+    return new Map(entries.map(entry => [entry.job, entry]));
+  }
+
+  /** Returns readings that cover the USUAL_HOURS before this one. It reuses the hours that have been read since from. */
+  async #readUsual({readings, from}) {
+    const [start, end] = [USUAL_HOURS + 1, 1].map(count => startOfLast(count, 'hour', this.#clock));
+    const known = readings.filter(reading => Date.parse(reading.start) < Date.parse(end));
+    const to = Date.parse(from) < Date.parse(end) ? from : end;
+    try {
+      return [...known, ...await this.#read(this.conventions, {step: 'total', from: start, to})];
+    } catch (error) {
+      if (error.field !== 'from' && error.field !== 'to') throw error;
+      return known; // the earlier hours have expired
+    }
   }
 
   /** Returns the readings of the last hour by minute. */
@@ -145,8 +179,9 @@ export class Traffic {
       const query = {...range, by: by.join()};
       const observed = await this.#counts(convention, `${convention.metric}_count`, query);
       const sums = observed.length ? await this.#sums(convention, {...range, by: 'job'}) : [];
+      const buckets = observed.length ? await this.#buckets(convention, range) : [];
       const counted = convention.counter ? await this.#counts(convention, convention.counter, query) : [];
-      const all = [...observed, ...sums, ...counted.map(row => ({...row, fromCounter: true}))];
+      const all = [...observed, ...sums, ...buckets, ...counted.map(row => ({...row, fromCounter: true}))];
       for (const rows of groups(all, row => `${row.start} ${row.labels.job ?? ''}`)) {
         const {start, end, labels: {job = ''}} = rows[0];
         const service = serviceID(convention.protocol.id, job);
@@ -172,6 +207,17 @@ export class Traffic {
     }
   }
 
+  async #buckets(convention, range) {
+    if (range.step !== 'minute' && range.step !== 'hour') return []; // they have no other rollups
+    try {
+      const rows = await this.#rows(`${convention.metric}_bucket`, {...range, by: 'job,le,above'});
+      return rows.map(row => ({...row, buckets: [bucketOf(convention, row.labels, parseValue(row.value))]}));
+    } catch (error) {
+      if (error.status !== 413) throw error;
+      return []; // too many buckets must not hide the counts
+    }
+  }
+
   async #rows(name, query) {
     const parameters = {...query, name, kind: 'counter', limit: MAX_ROWS, pageSize: PAGE_ROWS};
     const {entries, cursor} = await list(this.#path, 'rows', parameters, this.#signal);
@@ -184,7 +230,8 @@ export class Traffic {
 function combine(counter, histogram) {
   const fromCounter = counter.requests > 0n;
   const timed = histogram.ms ? histogram.requests : 0n; // a histogram need not have a sum
-  return {...fromCounter ? counter : histogram, timed, ms: histogram.ms, fromCounter};
+  const {requests: observed, ms, buckets} = histogram;
+  return {...fromCounter ? counter : histogram, timed, ms, observed, buckets, fromCounter};
 }
 
 const timedRow = ({labels, requests}) => ({labels, timed: requests});

@@ -15,6 +15,8 @@ export const CURRENT = conventionOf('http_server_request_duration_seconds');
 export const OLDER = conventionOf('http_server_duration_milliseconds');
 export const NOW = '2030-01-01T12:30:20Z';
 
+export const minutesAgo = n => new Date(Date.parse(NOW) - n * 60_000).toISOString();
+
 /** Returns a tally from an object of numbers. */
 export function tally(counts) {
   const fields = Object.entries(counts).map(([field, n]) => [field, parseValue(String(n))]);

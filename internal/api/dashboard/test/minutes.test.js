@@ -2,7 +2,7 @@ import assert from 'node:assert/strict';
 import {test} from 'node:test';
 
 import {currentState, totalRate} from '../static/minutes.js';
-import {NOW, OLDER, hours, minutes, tally} from './fixture.js';
+import {NOW, OLDER, hours, minutes, minutesAgo, tally} from './fixture.js';
 
 const rate = (requests, minutes, errors = 0) => ({requests, errors, minutes});
 
@@ -53,4 +53,22 @@ test('a service is failing from 1% of recent errors', () => {
 test('a total adds up the known rates', () => {
   assert.deepEqual(totalRate([rate(1, 2, 1), null, rate(4, 5, 2)]), rate(5, 5, 3));
   assert.equal(totalRate([null]), null);
+});
+
+test('a service is silent after five complete minutes without a point', () => {
+  const state = n => currentState([], [], NOW, {lastPoint: minutesAgo(n)});
+  assert.deepEqual([state(5).silentMinutes, state(5).rate], [0, rate(0, 5)]);
+  assert.deepEqual([state(6).silentMinutes, state(6).rate], [6, null]);
+  assert.equal(currentState([], [], NOW).silentMinutes, 0);
+});
+
+test('after a catch-up, only the later minutes count', () => {
+  const counts = minutes([600, {requests: 60, errors: 60}, 0, 5, 600, 600, 7]);
+  const state = currentState(counts, [], NOW, {lastCatchUp: minutesAgo(3)});
+  assert.deepEqual([state.rate, state.recent, state.catchingUp], [rate(10, 2), tally({requests: 1207}), false]);
+});
+
+test('a replica that catches up does not hide the errors of the others', () => {
+  const state = currentState(minutes([{requests: 60, errors: 60}, 0]), [], NOW, {lastCatchUp: minutesAgo(0)});
+  assert.deepEqual([state.rate, state.failing, state.catchingUp], [null, true, true]);
 });

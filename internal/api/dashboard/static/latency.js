@@ -1,0 +1,61 @@
+// The mean and the 95th percentile of the latency of a tally. conventions.js defines tallies.
+
+import {NONE, latencyFormat} from './format.js';
+
+/** A service is slow if its mean latency is this many times its usual one, and at least SLOW_EXTRA_MS more. */
+const SLOW_FACTOR = 3;
+export const SLOW_EXTRA_MS = 100;
+
+/** Returns the mean latency in milliseconds, or null if it is unknown. */
+export const meanMs = ({timed, ms}) => timed && ms ? Number(ms) / Number(timed) : null;
+
+/** Reports whether the requests of a tally are much slower than the usual ones. */
+export function isSlow(tally, usual) {
+  const [now, before] = [meanMs(tally), meanMs(usual)];
+  return now !== null && before !== null && now >= Math.max(SLOW_FACTOR * before, before + SLOW_EXTRA_MS);
+}
+
+/**
+ * Returns {requests, atMostMs, aboveMs} for a row of the report of a histogram's buckets. The last
+ * bucket has only aboveMs, and the others have only atMostMs.
+ */
+export function bucketOf({unitMs}, {le, above}, requests) {
+  // Without the rounding, 0.07 s would be 70.00000000000001 ms.
+  const toMs = bound => Number((parseFloat(bound) * Number(unitMs)).toPrecision(15));
+  return le === '+Inf' ? {requests, aboveMs: toMs(above)} : {requests, atMostMs: toMs(le)};
+}
+
+/**
+ * Returns what is certain about the 95th percentile: {atMostMs}, or else {aboveMs}, or else {}.
+ *
+ * It does not interpolate within a bucket, as Prometheus does, because such an estimate can be too
+ * low. A request without a bucket may have taken any time.
+ */
+export function percentile95({buckets, observed}) {
+  const bucketed = buckets.reduce((sum, {requests}) => sum + requests, 0n);
+  const all = observed > bucketed ? observed : bucketed;
+  const atMostMs = firstBound(buckets, 'atMostMs', (a, b) => a - b, requests => 100n * requests >= 95n * all);
+  if (atMostMs !== undefined) return {atMostMs};
+  const aboveMs = firstBound(buckets, 'aboveMs', (a, b) => b - a, requests => 100n * requests > 5n * all);
+  return aboveMs === undefined ? {} : {aboveMs};
+}
+
+/** Adds up the buckets in the order of one of their bounds. It returns the bound at which the sum is enough, if any. */
+function firstBound(buckets, bound, compare, isEnough) {
+  const sorted = buckets.filter(bucket => Number.isFinite(bucket[bound])).sort((a, b) => compare(a[bound], b[bound]));
+  let sum = 0n;
+  for (const bucket of sorted) {
+    sum += bucket.requests;
+    if (isEnough(sum)) return bucket[bound];
+  }
+  return undefined;
+}
+
+const roundUp = latencyFormat('ceil');
+const roundDown = latencyFormat('floor');
+
+/** Formats a result of percentile95. It rounds in the direction in which the text stays true. */
+export function formatPercentile({atMostMs, aboveMs}) {
+  if (atMostMs !== undefined) return `≤ ${roundUp(atMostMs)}`;
+  return aboveMs === undefined ? NONE : `> ${roundDown(aboveMs)}`;
+}
