@@ -114,20 +114,74 @@ func TestGuideServices(t *testing.T) {
 		want = append(want, []string{s.name, "123", "30"})
 	}
 	b.click("#services .name button")
-	b.wait(`rows('#services').map(row => row.slice(0, 3))`, toJSON(want))
-	b.wait(`rows('#services').every(row => parseFloat(row[4]) > 0)`, "true") // the mean latency
+	b.wait(`rows('#services').map(row => [row[0], row[2], row[3]])`, toJSON(want))
+	b.wait(`rows('#services').every(row => parseFloat(row[5]) > 0)`, "true") // the mean latency
 	b.wait(`text('#warnings')`, "")
 	for _, s := range services {
 		b.run("location.hash = " + toJSON(fragment+"&service="+s.name))
 		b.wait(`text('#service-name')`, s.name)
-		b.wait(`rows('#routes').map(row => row.slice(0, 3))`, toJSON([][]string{
-			{"GET " + s.statusRoute, "200", "66"},
-			{"GET " + s.statusRoute, "503", "18"},
-			{"GET " + s.unknownRoute, "404", "24"},
-			{"GET /exception", "500", "12"},
-			{"POST /echo", "200", "3"},
+		b.wait(`rows('#routes').map(row => [row[0], row.at(-1)])`, toJSON([][]string{
+			{"GET " + s.statusRoute, "200: 66 · 503: 18"},
+			{"GET " + s.unknownRoute, "404: 24"},
+			{"GET /exception", "500: 12"},
+			{"POST /echo", "200: 3"},
 		}))
 	}
+}
+
+// sdkSeriesLimit is the default cardinality limit of OpenTelemetry's SDKs.
+const sdkSeriesLimit = 2000
+
+// TestGuideServicesWithManyHosts checks that a visitor cannot hide a service's errors by filling its
+// SDK's limit with Host headers.
+func TestGuideServicesWithManyHosts(t *testing.T) {
+	server := newServer(t)
+	server.start("--deadline", "2m")
+	for _, setup := range serviceSetups(t) {
+		s := installService(t, setup, "http://"+server.httpAddr)
+		s.start()
+		s.waitUntilListening()
+		for i := range sdkSeriesLimit {
+			s.host = fmt.Sprintf("h%d.example:%d", i, 1000+i)
+			s.sendRequest("/status/204", http.StatusNoContent)
+		}
+		s.sendRequests()
+		s.waitForExport()
+		s.terminate()
+		s.waitForExit()
+	}
+	if names := server.mustRun("list"); strings.Contains(names, "otel_metric_overflow") {
+		t.Errorf("an SDK has reached its limit:\n%s", runSDKRecovery(server))
+	}
+}
+
+// TestFindFullSDK checks that the recovery guide finds an SDK that has reached its own limit, but no
+// service that has only reached Quipu's.
+func TestFindFullSDK(t *testing.T) {
+	server := newServer(t)
+	server.start()
+	setups := serviceSetups(t)
+	setup := setups[slices.IndexFunc(setups, func(s serviceSetup) bool { return s.name == "nethttp" })]
+	setup.env = []string{"OTEL_GO_X_CARDINALITY_LIMIT=3"}
+	s := installService(t, setup, "http://"+server.httpAddr)
+	s.start()
+	s.waitUntilListening()
+	s.sendRequests()
+	s.waitForExport()
+	currentOTel.export(server, time.Now(),
+		httpPoint{service: "long-routes", route: strings.Repeat("/", 600), status: "200", count: 1})
+
+	found := runSDKRecovery(server)
+	checkContains(t, found, `http_server_request_duration_seconds_count{job="nethttp",otel_metric_overflow="true"}`)
+	if strings.Contains(found, "long-routes") {
+		t.Errorf("the commands blame the wrong SDK:\n%s", found)
+	}
+}
+
+// runSDKRecovery runs the commands of the recovery guide that find the SDKs with too many series.
+func runSDKRecovery(s *server) string {
+	blocks := guideBlocks(s.t, "docs/guides/recovery.md", "An SDK has too many series")
+	return runGuideScript(s.t, strings.Join(blocks, ""), "QUIPU_SERVER="+s.httpAddr)
 }
 
 // guideService is an installed service. It runs one process at a time.
@@ -136,6 +190,7 @@ type guideService struct {
 	t        *testing.T
 	quipuURL string
 	addr     string
+	host     string // the Host header of the requests
 	workDir  string
 	script   string // the guide's shell commands
 	output   outputBuffer
@@ -149,6 +204,7 @@ type guideService struct {
 // newGuideService copies the service in dir. Its script so far only sets the guide's variables.
 func newGuideService(t *testing.T, setup serviceSetup, dir, quipuURL string) *guideService {
 	s := &guideService{serviceSetup: setup, t: t, quipuURL: quipuURL, addr: freeAddr(t), workDir: t.TempDir()}
+	s.host = s.addr
 	copyDir(t, s.workDir, dir)
 	t.Cleanup(func() {
 		if t.Failed() {
@@ -284,12 +340,16 @@ func (s *guideService) sendRequests() {
 		status, count int
 	}{{"/status/200", 200, 11}, {"/unknown", 404, 4}, {"/status/503", 503, 3}, {"/exception", 500, 2}} {
 		for range r.count {
-			conn := s.sendHeader("GET "+r.path, "")
-			s.expect(conn, r.status)
-			conn.Close()
-			s.answered++
+			s.sendRequest(r.path, r.status)
 		}
 	}
+}
+
+func (s *guideService) sendRequest(path string, wantStatus int) {
+	conn := s.sendHeader("GET "+path, "")
+	defer conn.Close()
+	s.expect(conn, wantStatus)
+	s.answered++
 }
 
 // beginRequest withholds the body of a request, which therefore stays in flight until finishRequest.
@@ -311,7 +371,7 @@ func (s *guideService) sendHeader(methodAndPath, fields string) net.Conn {
 	conn, err := dialTCP(s.addr)
 	s.check(err)
 	s.check(conn.SetDeadline(time.Now().Add(waitTimeout)))
-	_, err = fmt.Fprintf(conn, "%s HTTP/1.1\r\nHost: %s\r\n%s\r\n", methodAndPath, s.addr, fields)
+	_, err = fmt.Fprintf(conn, "%s HTTP/1.1\r\nHost: %s\r\n%s\r\n", methodAndPath, s.host, fields)
 	s.check(err)
 	return conn
 }

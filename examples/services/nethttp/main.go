@@ -43,7 +43,11 @@ func run(ctx context.Context, mux *http.ServeMux) error {
 	if err != nil {
 		return err
 	}
-	provider := metric.NewMeterProvider(metric.WithResource(res), metric.WithReader(metric.NewPeriodicReader(exporter)))
+	// Visitors choose these attributes with the Host header, and could fill the SDK's limit of 2,000 series.
+	view := metric.NewView(metric.Instrument{Name: "http.server.*"},
+		metric.Stream{AttributeFilter: attribute.NewDenyKeysFilter("server.address", "server.port")})
+	provider := metric.NewMeterProvider(metric.WithResource(res), metric.WithView(view),
+		metric.WithReader(metric.NewPeriodicReader(exporter)))
 	otel.SetMeterProvider(provider)
 
 	err = serveUntilSignal(ctx, otelhttp.NewHandler(recoverPanics(mux), "server"))
