@@ -32,13 +32,15 @@ func promtool(t *testing.T, stdin string, args ...string) {
 // TestAlertRules runs the unit tests of the alert rules, and checks that each alert has both kinds of test.
 func TestAlertRules(t *testing.T) {
 	t.Parallel()
-	promtool(t, "", "test", "rules", repo.Path(t, "deploy/prometheus/alerts_test.yml"))
-	tests := readRepoFile(t, "deploy/prometheus/alerts_test.yml")
-	for _, rule := range strings.Split(readRepoFile(t, "deploy/prometheus/alerts.yml"), "- alert: ")[1:] {
-		name, _, _ := strings.Cut(rule, "\n")
-		for _, want := range []string{name + " fires\n", name + " is quiet\n"} {
-			if !strings.Contains(tests, want) {
-				t.Errorf("alerts_test.yml has no test %q", want)
+	for _, file := range []string{"deploy/prometheus/alerts", "deploy/prometheus/service-alerts"} {
+		promtool(t, "", "test", "rules", repo.Path(t, file+"_test.yml"))
+		tests := readRepoFile(t, file+"_test.yml")
+		for _, rule := range strings.Split(readRepoFile(t, file+".yml"), "- alert: ")[1:] {
+			name, _, _ := strings.Cut(rule, "\n")
+			for _, want := range []string{name + " fires\n", name + " is quiet\n"} {
+				if !strings.Contains(tests, want) {
+					t.Errorf("%s_test.yml has no test %q", file, want)
+				}
 			}
 		}
 	}
