@@ -113,6 +113,8 @@ func testFaults(t *testing.T, open Open) {
 					h.doAndCompare(addItem(name, "i"), addItem(name, "j"))
 				} else if k.Accepts(store.ArgField) {
 					h.doAndCompare(setField(name, "i", 5))
+				} else if k == store.OpSetPacked {
+					h.doAndCompare(setPacked(name, "old"))
 				} else if k != store.OpAddItem && !k.Accepts(store.ArgFieldList) {
 					h.doAndCompare(set(name, 5))
 				}
