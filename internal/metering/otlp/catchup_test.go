@@ -149,6 +149,9 @@ func TestLastPoint(t *testing.T) {
 		}}
 	}
 	counter := testPoint{resource: web, delta: true}
+	scraped := testPoint{resource: web, delta: true, edit: fromCollector}
+	polled := testPoint{resource: web, delta: true, withoutSDK: true}
+	polled.edit = func(sm pmetric.ScopeMetrics, _ pmetric.Metric) { sm.Scope().SetName("otelcol/kubeletstatsreceiver") }
 	for name, row := range map[string]struct {
 		point testPoint
 		want  time.Time
@@ -161,6 +164,8 @@ func TestLastPoint(t *testing.T) {
 		"an older point":             {counter.at(minute(-70), 1), minute(-59)},
 		"a rejected point":           {counter.at(minute(-2), -1), minute(-59)},
 		"the gauge of a Collector":   {gauge(fromCollector), minute(-59)},
+		"a scraped counter":          {scraped.at(minute(-2), 1), minute(-2)},
+		"a polled counter":           {polled.at(minute(-2), 1), minute(-59)},
 		"a service without requests": {testPoint{resource: attrs{"service.name": "cron"}, delta: true}.at(epoch, 1), minute(-59)},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -172,6 +177,14 @@ func TestLastPoint(t *testing.T) {
 			f.checkServices(Service{Job: "web", LastPoint: row.want})
 		})
 	}
+	t.Run("a gauge beside rejected requests", func(t *testing.T) {
+		f := newFixture(t, defaults)
+		f.export(Accepted, served("/a", minute(-59), 1))
+		if _, err := f.try(gauge(), served("/a", minute(180), 2)); err != nil {
+			t.Fatal(err)
+		}
+		f.checkServices(Service{Job: "web", LastPoint: minute(-59)})
+	})
 }
 
 func TestServiceRecords(t *testing.T) {

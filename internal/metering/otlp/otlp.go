@@ -104,7 +104,8 @@ func (r *Receiver) Export(ctx context.Context, tenant string, req *Request) (*Re
 	c := converter{keep: r.cfg.Metering.OTLP.ResourceAttributes, report: report, ignored: make(map[string]int64)}
 	pending := make([]point, 0, min(req.Points(), 512))
 	applied, size := false, 0
-	noted := make(map[string]bool) // the services whose records the batches have updated
+	// The services that have other points than ignored ones. If those are all rejected, the service must look silent.
+	batched := make(map[string]bool)
 	// commit counts one or more of the pending points.
 	commit := func() error {
 		b := batch{Receiver: r, tenant: tenant, request: req, points: pending, full: make(map[string]bool)}
@@ -118,8 +119,8 @@ func (r *Receiver) Export(ctx context.Context, tenant string, req *Request) (*Re
 		for i := range b.points {
 			report.addPoint(&b.points[i])
 		}
-		for name, s := range b.services {
-			noted[name] = noted[name] || s.lastPoint != 0
+		for name := range b.services {
+			batched[name] = true
 		}
 		pending, size = slices.Delete(pending, 0, len(b.points)), 0
 		for i := range pending {
@@ -142,7 +143,7 @@ func (r *Receiver) Export(ctx context.Context, tenant string, req *Request) (*Re
 			return nil, err
 		}
 	}
-	maps.DeleteFunc(c.ignored, func(service string, _ int64) bool { return noted[service] })
+	maps.DeleteFunc(c.ignored, func(service string, _ int64) bool { return batched[service] })
 	r.logFailure(tenant, "record that a service is exporting", r.noteIgnored(ctx, tenant, c.ignored))
 	return report, nil
 }

@@ -67,6 +67,9 @@ func (s *service) appendOps(ops []store.Op, tenant, name string) []store.Op {
 
 // noteService updates the service of p, which has been planned and not rejected.
 func (b *batch) noteService(p *point) {
+	if p.metric.polled && p.metric.convention == nil {
+		return // a Collector keeps polling the metrics around a dead service, such as the CPU time of its pod
+	}
 	s, minute := b.services[p.service], minuteOf(p.time, b.now)
 	s.lastPoint = max(s.lastPoint, minute)
 	if p.metric.convention == nil || p.outcome == Duplicate {

@@ -38,21 +38,20 @@ function totalOf(readings, first, end = Infinity) {
  *   minutes        the readings of the one convention that recent and rate use
  *   hasSeveral     true if the service has readings of other conventions too
  *   recent         the tally of the last RATE_MINUTES complete minutes, and of the time since
+ *   byConvention   the same tally for each convention
  *   failing        true if any convention is failing in that time
  *   rate           {requests, errors} per second, with the number of minutes that they cover; or null
  *                  if the service is silent, or until its first minute is complete
  *   silentMinutes  the minutes since the last point of a silent service, and otherwise 0
  *   catchingUp     true from a catch-up until the end of the next minute
  *
- * The requests of a catch-up are in no minute, so only the later minutes are complete.
+ * The requests of a catch-up are in no minute, so a rate uses only the later minutes. If the earlier ones
+ * have requests, those are from other replicas. They stay in recent, because a catch-up must not hide their errors.
  */
 export function currentState(minutes, history, now, {lastPoint, lastCatchUp} = {}) {
   const current = minuteOf(now);
   const firstComplete = lastCatchUp ? minuteOf(lastCatchUp) + 1 : -Infinity;
-  // Until a later minute has requests, the earlier ones still count. Otherwise, a replica that catches
-  // up would hide the errors of the others.
-  const hasLater = totalOf(minutes, firstComplete).requests > 0n;
-  const since = Math.max(current - RATE_MINUTES, hasLater ? firstComplete : -Infinity);
+  const since = current - RATE_MINUTES;
   const [chosen = [], ...others] = busiestFirst(minutes, since);
   const tallies = [chosen, ...others].map(readings => totalOf(readings, since));
   const recent = tallies.reduce(allowForErrors);
@@ -62,6 +61,7 @@ export function currentState(minutes, history, now, {lastPoint, lastCatchUp} = {
     minutes: chosen,
     hasSeveral: others.length > 0,
     recent,
+    byConvention: tallies,
     failing: tallies.some(isFailing),
     rate: silentMinutes && !recent.requests ? null : meanRate(chosen, first, current),
     silentMinutes,

@@ -65,10 +65,12 @@ export class Traffic {
       const current = currentState(minutes.get(id) ?? [], own, now, activity.get(parseServiceID(id).job));
       return {id, history: chooseReadings(own), current, slow: false};
     });
-    const mayBeSlow = services.filter(({current}) => meanMs(current.recent) >= SLOW_EXTRA_MS);
+    const mayBeSlow = services.filter(({current}) => current.byConvention.some(own => meanMs(own) >= SLOW_EXTRA_MS));
     if (mayBeSlow.length) {
       const usual = byService(await this.#readUsual(step === 'hour' ? {readings, from} : {readings: [], from: now}));
-      for (const service of mayBeSlow) service.slow = isSlow(service.current.recent, total(usual.get(service.id) ?? []));
+      for (const service of mayBeSlow) {
+        service.slow = service.current.byConvention.some(own => isSlow(own, total(usual.get(service.id) ?? [])));
+      }
     }
     const to = step === 'day' ? addDays(dateOf(now), 1) : now;
     return {services, step, from, to, now, timeZone, shortened};

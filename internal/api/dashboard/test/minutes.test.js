@@ -62,13 +62,13 @@ test('a service is silent after five complete minutes without a point', () => {
   assert.equal(currentState([], [], NOW).silentMinutes, 0);
 });
 
-test('after a catch-up, only the later minutes count', () => {
-  const counts = minutes([600, {requests: 60, errors: 60}, 0, 5, 600, 600, 7]);
-  const state = currentState(counts, [], NOW, {lastCatchUp: minutesAgo(3)});
-  assert.deepEqual([state.rate, state.recent, state.catchingUp], [rate(10, 2), tally({requests: 1207}), false]);
+test('after a catch-up, a rate uses only the later minutes', () => {
+  const state = currentState(minutes([0, 0, 0, 5, 600, 600, 7]), [], NOW, {lastCatchUp: minutesAgo(3)});
+  assert.deepEqual([state.rate, state.catchingUp], [rate(10, 2), false]);
 });
 
 test('a replica that catches up does not hide the errors of the others', () => {
   const state = currentState(minutes([{requests: 60, errors: 60}, 0]), [], NOW, {lastCatchUp: minutesAgo(0)});
   assert.deepEqual([state.rate, state.failing, state.catchingUp], [null, true, true]);
+  assert.ok(currentState(minutes([{requests: 60, errors: 60}, 1, 1]), [], NOW, {lastCatchUp: minutesAgo(1)}).failing);
 });
