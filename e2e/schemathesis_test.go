@@ -14,8 +14,16 @@ import (
 )
 
 // TestSchemathesis checks /openapi.json against a real node with requests that Schemathesis generates from
-// it. The integration tier uses a fixed seed. The long tier uses a new seed and many more examples.
+// it. The integration tier uses a fixed seed. The long tier uses a new seed and many more examples,
+// and checks the document with strings too.
 func TestSchemathesis(t *testing.T) {
+	runSchemathesis(t, "/openapi.json")
+	if longTier {
+		runSchemathesis(t, "/openapi.json?int64=string")
+	}
+}
+
+func runSchemathesis(t *testing.T, document string) {
 	dir := repo.Path(t, "e2e/testdata/schemathesis")
 	python := filepath.Join(pinnedDir(t, "schemathesis", filepath.Join(dir, "requirements.txt")), "bin", "python")
 	contents := make(map[string][]byte) // reading each file also makes the test cache depend on it
@@ -33,7 +41,7 @@ func TestSchemathesis(t *testing.T) {
 	n := startSecuredNode(t)
 	cmd := exec.CommandContext(t.Context(), python,
 		"-m", "schemathesis.cli", "--config-file", filepath.Join(dir, "schemathesis.toml"),
-		"run", n.url+"/openapi.json", "--tls-verify", n.caPEM, "--header", "Authorization: Bearer "+n.token,
+		"run", n.url+document, "--tls-verify", n.caPEM, "--header", "Authorization: Bearer "+n.token,
 		"--seed", fmt.Sprint(seed), "--max-examples", fmt.Sprint(examples), "--no-color")
 	cmd.Dir = t.TempDir()
 	if err := os.WriteFile(filepath.Join(cmd.Dir, "hooks.py"), contents["hooks.py"], 0o600); err != nil {

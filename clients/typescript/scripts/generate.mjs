@@ -11,6 +11,7 @@ const RESPONSES = [
   'EventResult',
   'QuotaResult',
   'Usage',
+  'Calendar',
   'Counters',
   'Sets',
   'Items',
@@ -24,7 +25,7 @@ import type { Amount } from './encode.js';
 `;
 
 const [address = 'http://127.0.0.1:8080', output = 'src/openapi.ts'] = process.argv.slice(2);
-const response = await fetch(`${address}/openapi.json`);
+const response = await fetch(`${address}/openapi.json?int64=string`);
 const { openapi, info, components } = await response.json();
 
 /** Returns the named schemas, and all that they refer to. */
@@ -47,11 +48,10 @@ function select(roots) {
 
 const requests = select(REQUESTS);
 
-/** Narrows "number or string". The client encodes amounts itself, and always asks for strings in responses. */
+/** Widens the amounts of requests, because the client encodes them itself. */
 function transform(schema, { path }) {
-  if (!Array.isArray(schema.type)) return undefined;
-  const name = path.split('/')[3];
-  return ts.factory.createTypeReferenceNode(name in requests ? 'Amount' : 'string');
+  const isAmount = schema.type === 'string' && schema.pattern === components.schemas.Add.properties.delta.pattern;
+  return isAmount && path.split('/')[3] in requests ? ts.factory.createTypeReferenceNode('Amount') : undefined;
 }
 
 const document = { openapi, info, components: { schemas: { ...requests, ...select(RESPONSES) } } };

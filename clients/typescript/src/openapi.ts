@@ -6,6 +6,26 @@ export type paths = Record<string, never>;
 export type webhooks = Record<string, never>;
 export interface components {
     schemas: {
+        Calendar: {
+            /**
+             * Format: date-time
+             * @description Events that are dated earlier are rejected. Absent if nothing is closed.
+             */
+            closedBefore?: string;
+            /** @description The same for days and months. */
+            dailyRetentionMs: number;
+            /** @description If false, the tenant has no time zone yet, and timeZone is the node's default. */
+            fixed: boolean;
+            /** @description How long the node keeps hours after the end of the month of their last write. */
+            hourlyRetentionMs: number;
+            /**
+             * Format: date-time
+             * @description Log time.
+             */
+            now: string;
+            /** @description An IANA name, such as Europe/Berlin. */
+            timeZone: string;
+        };
         Consume: {
             /** @description Amount to use of each quota that has none of its own (default 1). */
             amount?: Amount;
@@ -19,20 +39,13 @@ export interface components {
         };
         Counter: {
             name: string;
-            /** Format: int64 */
             revision: string;
-            /**
-             * Format: int64
-             * @description Milliseconds until the name expires, if it does.
-             */
+            /** @description Milliseconds until the name expires, if it does. */
             ttlMs?: number;
             value: string;
         };
         Counters: {
-            /**
-             * Format: int64
-             * @description For a stale read, the age of the data in milliseconds, excluding network and disk delays.
-             */
+            /** @description For a stale read, the age of the data in milliseconds, excluding network and disk delays. */
             ageMs?: number;
             counters: components["schemas"]["Counter"][];
             /** @description Empty on the last page. */
@@ -68,25 +81,17 @@ export interface components {
             status: "accepted" | "duplicate" | "rejected";
         };
         Items: {
-            /**
-             * Format: int64
-             * @description For a stale read, the age of the data in milliseconds, excluding network and disk delays.
-             */
+            /** @description For a stale read, the age of the data in milliseconds, excluding network and disk delays. */
             ageMs?: number;
             /** @description Empty on the last page. */
             cursor: string;
             items: string[];
         };
         ItemSet: {
-            /** Format: int64 */
             count: string;
             name: string;
-            /** Format: int64 */
             revision: string;
-            /**
-             * Format: int64
-             * @description Milliseconds until the name expires, if it does.
-             */
+            /** @description Milliseconds until the name expires, if it does. */
             ttlMs?: number;
         };
         Op: {
@@ -148,10 +153,7 @@ export interface components {
             id: string;
         };
         Problem: {
-            /**
-             * Format: int64
-             * @description For a stale read, the age of the data in milliseconds, excluding network and disk delays.
-             */
+            /** @description For a stale read, the age of the data in milliseconds, excluding network and disk delays. */
             ageMs?: number;
             /** @description The ID of a backup that is newer than the data. */
             backup?: string;
@@ -167,7 +169,6 @@ export interface components {
             reservation?: components["schemas"]["Reservation"];
             /** @description Whether a retry may succeed. If the outcome is unknown, retry only with the same request ID. */
             retryable: boolean;
-            /** Format: int64 */
             revision?: string;
             /** Format: int64 */
             status: number;
@@ -213,10 +214,7 @@ export interface components {
             reservation?: components["schemas"]["Reservation"];
         };
         Quotas: {
-            /**
-             * Format: int64
-             * @description For a stale read, the age of the data in milliseconds, excluding network and disk delays.
-             */
+            /** @description For a stale read, the age of the data in milliseconds, excluding network and disk delays. */
             ageMs?: number;
             /** @description Empty on the last page. */
             cursor: string;
@@ -240,10 +238,7 @@ export interface components {
              * @description End of the period. Absent for the step total.
              */
             resetAt?: string;
-            /**
-             * Format: int64
-             * @description Milliseconds from the request until resetAt, if that was in the future.
-             */
+            /** @description Milliseconds from the request until resetAt, if that was in the future. */
             resetInMs?: number;
             step: string;
             /** @description Sum of the consumed and settled amounts. It can exceed the limit. */
@@ -273,10 +268,7 @@ export interface components {
             state: "open" | "expired" | "settled" | "canceled";
         };
         Reservations: {
-            /**
-             * Format: int64
-             * @description For a stale read, the age of the data in milliseconds, excluding network and disk delays.
-             */
+            /** @description For a stale read, the age of the data in milliseconds, excluding network and disk delays. */
             ageMs?: number;
             /** @description Empty on the last page. */
             cursor: string;
@@ -312,10 +304,7 @@ export interface components {
              * @description End of the period. Absent for the step total.
              */
             resetAt?: string;
-            /**
-             * Format: int64
-             * @description Milliseconds from the request until resetAt, if that was in the future.
-             */
+            /** @description Milliseconds from the request until resetAt, if that was in the future. */
             resetInMs?: number;
             /** @description Its real amount, or 0 until it is settled. */
             settled: string;
@@ -331,10 +320,7 @@ export interface components {
             error?: components["schemas"]["Problem"];
             /** @description True if the name existed before the operation. */
             existed?: boolean;
-            /**
-             * Format: int64
-             * @description The expiry in milliseconds since the Unix epoch.
-             */
+            /** @description The expiry in milliseconds since the Unix epoch. */
             expireAtMs?: number;
             /** @description True if the item or field existed before the operation. */
             memberExisted?: boolean;
@@ -343,18 +329,13 @@ export interface components {
             /** @enum {string} */
             outcome: "applied" | "not_applied" | "unknown";
             replayed: boolean;
-            /** Format: int64 */
             revision: string;
-            /** Format: int64 */
             ttlMs?: number;
             /** @description The value, or the number of items, after the operation. */
             value: string;
         };
         Sets: {
-            /**
-             * Format: int64
-             * @description For a stale read, the age of the data in milliseconds, excluding network and disk delays.
-             */
+            /** @description For a stale read, the age of the data in milliseconds, excluding network and disk delays. */
             ageMs?: number;
             /** @description Empty on the last page. */
             cursor: string;
@@ -416,6 +397,7 @@ export interface components {
     headers: never;
     pathItems: never;
 }
+export type Calendar = components['schemas']['Calendar'];
 export type Consume = components['schemas']['Consume'];
 export type Consumption = components['schemas']['Consumption'];
 export type Counter = components['schemas']['Counter'];

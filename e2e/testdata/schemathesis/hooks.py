@@ -3,6 +3,7 @@
 import re
 
 import schemathesis
+from schemathesis.core.failures import AcceptedNegativeData
 from schemathesis.openapi.checks import RejectedPositiveData
 
 # Rules that OpenAPI cannot express, by the detail of the 400 response.
@@ -51,12 +52,19 @@ def without_zero_fractions(value):
     return int(value) if isinstance(value, float) and value.is_integer() else value
 
 
-def has_amount_as_string(value, key=None):
+def has_amount_as(kind, value, key=None):
     if isinstance(value, dict):
-        return any(has_amount_as_string(member, name) for name, member in value.items())
+        return any(has_amount_as(kind, member, name) for name, member in value.items())
     if isinstance(value, list):
-        return any(has_amount_as_string(element) for element in value)
-    return key in AMOUNTS and isinstance(value, str)
+        return any(has_amount_as(kind, element) for element in value)
+    return key in AMOUNTS and isinstance(value, kind)
+
+
+def uses_other_form(case):
+    """The server accepts amounts as numbers and as strings, but each document describes only one form."""
+    if not any(parameter.name == "int64" and parameter.is_required for parameter in case.operation.query):
+        return has_amount_as(str, case.body)
+    return has_amount_as((int, float), case.body) or "int64" not in (case.query or {})
 
 
 @schemathesis.hook
@@ -64,9 +72,11 @@ def filter_failure(ctx, failure, case, response):
     """Returns False to accept a finding."""
     if isinstance(failure, RejectedPositiveData) and response.status_code == 400:
         detail = response.text if case.path == "/v1/metrics" else response.json().get("detail", "")
-        if re.search(OUT_OF_RANGE, detail) and has_amount_as_string(case.body):
+        if re.search(OUT_OF_RANGE, detail) and has_amount_as(str, case.body):
             return False
         return not any(re.search(rule, detail) for rule in INEXPRESSIBLE)
+    if isinstance(failure, AcceptedNegativeData) and uses_other_form(case):
+        return False
     if case.method == "GET" and case.path in ("/livez", "/readyz") and response.status_code == 503:
         return failure.title != "Server error" or "another cluster" not in response.text  # a random cluster ID must fail
     if response.status_code == 417:

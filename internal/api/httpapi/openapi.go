@@ -25,7 +25,10 @@ var commonErrorStatuses = []int{
 
 // buildOpenAPI returns the OpenAPI 3.1 document for routes. The huma library derives the schemas from
 // the Go types; see docs/decisions/0002. needsToken is true if authentication is on.
-func buildOpenAPI(routes []route, needsToken bool) *huma.OpenAPI {
+//
+// Code generators cannot handle a value that is a number or a string, so each document describes one form. If
+// withStrings is true, amounts are strings, and every request has int64Param.
+func buildOpenAPI(routes []route, needsToken, withStrings bool) *huma.OpenAPI {
 	registry := newRegistry()
 	doc := &huma.OpenAPI{
 		OpenAPI: "3.1.0",
@@ -34,8 +37,9 @@ func buildOpenAPI(routes []route, needsToken bool) *huma.OpenAPI {
 			Description: "Durable counters, hashes of numbers and sets of distinct items. " +
 				"No acknowledged increment is lost, and one with a request ID counts exactly once. " +
 				"Values are exact decimal numbers, rounded half to even to 18 places. " +
-				"A request may give them as strings. Write other integers without a fraction or exponent. " +
-				"Add the query parameter int64=string to a /v1 route to receive numbers as strings. " +
+				"They can be numbers or strings. /openapi.json describes them as numbers, which a client may round. " +
+				"/openapi.json?int64=string describes them as strings. " +
+				"Write other integers without a fraction or exponent. " +
 				"A request with the header " + clusterHeader + " fails with status 503 unless the node's cluster has that ID.",
 		},
 		Components: &huma.Components{Schemas: registry, SecuritySchemes: map[string]*huma.SecurityScheme{
@@ -48,7 +52,9 @@ func buildOpenAPI(routes []route, needsToken bool) *huma.OpenAPI {
 			continue
 		}
 		op := r.operation(registry)
-		r.declareStrings(registry, op)
+		if withStrings {
+			r.declareStrings(registry, op)
+		}
 		if needsToken && r.rule != auth.Public {
 			op.Security = []map[string][]string{{"bearer": {}}, {"basic": {}}}
 		}
@@ -142,20 +148,22 @@ func (r *route) operation(registry huma.Registry) *huma.Operation {
 	return op
 }
 
-// declareStrings adds to op that amounts in the request may be strings, and that int64Param turns the numbers in the
-// responses into strings.
+// declareStrings makes op send amounts as strings, and require int64Param, which turns the numbers in the responses
+// into strings.
 func (r *route) declareStrings(registry huma.Registry, op *huma.Operation) {
 	if r.request != nil {
-		allowStrings(registry, schemaOf(registry, r.request), huma.TypeNumber)
+		toStrings(registry, schemaOf(registry, r.request), huma.TypeNumber)
 	}
 	// OTLP has its own encoding, and a token has no numbers.
 	if !r.isV1() || r.mediaType != "" || r.path == otlpPath || r.id == "getToken" {
 		return
 	}
-	op.Parameters = append(op.Parameters, int64Param.describe())
+	param := int64Param.describe()
+	param.Required = true
+	op.Parameters = append(op.Parameters, param)
 	for _, response := range op.Responses {
 		for _, body := range response.Content {
-			allowStrings(registry, body.Schema, huma.TypeNumber, huma.TypeInteger)
+			toStrings(registry, body.Schema, huma.TypeNumber, huma.TypeInteger)
 		}
 	}
 }

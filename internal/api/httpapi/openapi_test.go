@@ -202,7 +202,7 @@ func newFullAPI(t *testing.T) (http.Handler, *huma.OpenAPI, huma.Registry) {
 	}
 	// The server keeps only the encoded document, so rebuild it in the form that huma validates
 	// against.
-	doc := buildOpenAPI(s.routeTable(), false)
+	doc := buildOpenAPI(s.routeTable(), false, false)
 	return s.Handler(), doc, doc.Components.Schemas
 }
 
@@ -362,30 +362,49 @@ func TestDocumentIsSelfContained(t *testing.T) {
 	}
 }
 
-// TestDocumentDeclaresStrings checks which numbers may be strings. TestSchemathesis in e2e compares
-// that with a node's behavior.
-func TestDocumentDeclaresStrings(t *testing.T) {
-	_, doc, registry := newFullAPI(t)
-	for path, want := range map[string]bool{
-		tenantPath + "/usage": true, tenantPath + "/metrics": false, "/health": false,
-	} {
-		got := slices.ContainsFunc(doc.Paths[path].Get.Parameters, func(p *huma.Param) bool { return p.Name == "int64" })
-		if got != want {
-			t.Errorf("%s declares int64: got %t, want %t", path, got, want)
-		}
+// TestDocumentsHaveOneFormOfNumbers checks which numbers are strings in each document. TestSchemathesis in
+// e2e compares that with a node's behavior.
+func TestDocumentsHaveOneFormOfNumbers(t *testing.T) {
+	type parameter struct {
+		Name     string
+		Required bool
 	}
-	for field, want := range map[string]string{
-		"Add.delta":              `["number","string"]`,
-		"Quota.limit":            `["number","string"]`,
-		"UsageRow.value":         `["number","string"]`,
-		"WriteResponse.revision": `["integer","string"]`,
-		"Add.ttlMs":              `"integer"`,
-		"Problem.status":         `"integer"`,
-	} {
-		schema, property, _ := strings.Cut(field, ".")
-		got, err := json.Marshal(registry.Map()[schema].Properties[property])
-		if err != nil || !strings.Contains(string(got), `"type":`+want) {
-			t.Errorf("%s: got %s, %v; want the type %s", field, got, err, want)
+	h, _, _ := newFullAPI(t)
+	for i, target := range []string{"/openapi.json", "/openapi.json?int64=string"} {
+		_, body, _ := doRequest(h, "GET", target, "")
+		var doc struct {
+			Paths map[string]struct {
+				Get struct{ Parameters []parameter }
+			}
+			Components struct {
+				Schemas map[string]struct {
+					Properties map[string]struct{ Type string } // fails to decode a list of types
+				}
+			}
+		}
+		if err := json.Unmarshal([]byte(body), &doc); err != nil {
+			t.Fatal(err)
+		}
+		requiresInt64 := func(p parameter) bool { return p.Name == "int64" && p.Required }
+		for path, want := range map[string]bool{
+			tenantPath + "/usage": i == 1, tenantPath + "/metrics": false, "/health": false,
+		} {
+			if got := slices.ContainsFunc(doc.Paths[path].Get.Parameters, requiresInt64); got != want {
+				t.Errorf("%s: %s requires int64: got %t, want %t", target, path, got, want)
+			}
+		}
+		for field, want := range map[string][2]string{
+			"Add.delta":              {"number", "string"},
+			"Quota.limit":            {"number", "string"},
+			"UsageRow.value":         {"number", "string"},
+			"WriteResponse.revision": {"integer", "string"},
+			"Add.ttlMs":              {"integer", "integer"},
+			"Problem.status":         {"integer", "integer"},
+		} {
+			schema, property, _ := strings.Cut(field, ".")
+			if got := doc.Components.Schemas[schema].Properties[property].Type; got != want[i] {
+				t.Errorf("%s: %s has the type %q, want %q", target, field, got, want[i])
+			}
 		}
 	}
 }

@@ -7,6 +7,7 @@ import (
 	"path"
 	"slices"
 	"strings"
+	"sync"
 
 	"github.com/danielgtaylor/huma/v2"
 
@@ -121,7 +122,7 @@ func (s *Server) routeTable() []route {
 	table = append(table, route{
 		method: "GET", path: "/openapi.json", id: "openapi", tag: "node", rule: auth.AnyToken,
 		summary: "Get this OpenAPI document.",
-		handler: s.handleOpenAPI, response: map[string]any{},
+		handler: s.handleOpenAPI, query: []queryParameter{int64Param}, response: map[string]any{},
 	})
 	if cfg.Cluster != nil {
 		table = append(table, clusterAPI{
@@ -143,10 +144,12 @@ func (s *Server) routeTable() []route {
 }
 
 func (s *Server) newHandler(table []route) http.Handler {
-	var err error
-	if s.openAPIDoc, err = json.Marshal(buildOpenAPI(table, s.cfg.Auth.Enabled())); err != nil {
-		panic("httpapi: encode OpenAPI document: " + err.Error()) // the input is static, so tests catch this
+	encodeDoc := func(withStrings bool) func() ([]byte, error) {
+		return sync.OnceValues(func() ([]byte, error) {
+			return json.Marshal(buildOpenAPI(table, s.cfg.Auth.Enabled(), withStrings))
+		})
 	}
+	s.openAPIDocs = map[bool]func() ([]byte, error){false: encodeDoc(false), true: encodeDoc(true)}
 	mux := http.NewServeMux()
 	uncounted := make(map[string]bool)
 	for _, r := range table {
@@ -289,6 +292,10 @@ func (r *route) checkQuery(raw string) error {
 	return nil
 }
 
-func (s *Server) handleOpenAPI(w http.ResponseWriter, _ *http.Request) error {
-	return writeRawJSON(w, http.StatusOK, s.openAPIDoc)
+func (s *Server) handleOpenAPI(w http.ResponseWriter, r *http.Request) error {
+	doc, err := s.openAPIDocs[wantsQuotedInts(r)]()
+	if err != nil {
+		return err
+	}
+	return writeRawJSON(w, http.StatusOK, doc)
 }

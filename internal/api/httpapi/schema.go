@@ -145,6 +145,7 @@ func (numberSchema) Schema(huma.Registry) *huma.Schema {
 	// The bounds in huma.Schema are floats, which would be rounded.
 	return &huma.Schema{
 		Type:       huma.TypeNumber,
+		Format:     "double", // some generators would otherwise choose 32 bits
 		Extensions: object{"minimum": int64(math.MinInt64), "exclusiveMaximum": uint64(1 << 63)},
 	}
 }
@@ -152,27 +153,23 @@ func (numberSchema) Schema(huma.Registry) *huma.Schema {
 // decimalPattern matches the syntax that quipu.RoundDecimal accepts.
 const decimalPattern = `^[+-]?([0-9]+(\.[0-9]*)?|\.[0-9]+)([eE][+-]?[0-9]+)?$`
 
-// allowStrings lets a string take the place of each value within s that has one of the numeric types.
-func allowStrings(registry huma.Registry, s *huma.Schema, types ...string) {
+// toStrings turns each value within s that has one of the numeric types into a string.
+func toStrings(registry huma.Registry, s *huma.Schema, types ...string) {
 	if s.Ref != "" {
 		s = registry.SchemaFromRef(s.Ref)
 	}
 	if slices.Contains(types, s.Type) {
-		if s.Extensions == nil {
-			s.Extensions = make(object)
-		}
-		s.Extensions["type"] = []string{s.Type, huma.TypeString} // overrides s.Type, which cannot hold a list
-		s.Pattern = decimalPattern
+		*s = huma.Schema{Type: huma.TypeString, Pattern: decimalPattern, Description: s.Description}
 	}
 	if s.Items != nil {
-		allowStrings(registry, s.Items, types...)
+		toStrings(registry, s.Items, types...)
 	}
 	if values, ok := s.AdditionalProperties.(*huma.Schema); ok {
-		allowStrings(registry, values, types...)
+		toStrings(registry, values, types...)
 	}
 	for name, property := range s.Properties {
 		if name != "status" { // see quipu.StatusCode
-			allowStrings(registry, property, types...)
+			toStrings(registry, property, types...)
 		}
 	}
 }

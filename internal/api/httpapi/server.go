@@ -91,16 +91,16 @@ type Config struct {
 
 // Server serves the HTTP API. It is safe for concurrent use.
 type Server struct {
-	cfg        Config
-	handler    http.Handler
-	http       *http.Server
-	openAPIDoc []byte // /openapi.json
-	stats      atomicStats
-	otlp       *otlp.Receiver
-	rejected   *rejectedEvents
-	gatekeeper *gatekeeper
-	executor   *executor
-	limiter    *httpconn.Limiter
+	cfg         Config
+	handler     http.Handler
+	http        *http.Server
+	openAPIDocs map[bool]func() ([]byte, error) // /openapi.json, by whether it has strings
+	stats       atomicStats
+	otlp        *otlp.Receiver
+	rejected    *rejectedEvents
+	gatekeeper  *gatekeeper
+	executor    *executor
+	limiter     *httpconn.Limiter
 	failStop
 
 	otherClusterLog rate.Sometimes
