@@ -70,7 +70,7 @@ func libraryCaller(api *client.Client, w h.Writes) h.Client {
 		case h.Adds:
 			h.Must(api.Add(ctx, key, 1, client.WithID(w.ID())))
 		case h.Events:
-			h.Must(api.SendEvents(ctx, quipu.Event{ID: w.ID(), Name: h.EventName, Subject: key}))
+			h.Must(api.SendEvents(ctx, quipu.Event{ID: w.ID(), Name: h.EventName, Subject: new(key)}))
 		case h.Consumes:
 			quotas := []quipu.Quota{{Name: key, Step: "year", Limit: limit}}
 			h.Must(api.Consume(ctx, quotas, quipu.Int(1), client.WithID(w.ID())))

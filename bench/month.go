@@ -66,7 +66,7 @@ func monthOfCalls(calls, customerCount int) monthLoad {
 	var events []quipu.Event
 	for i, caller := range callers {
 		e := quipu.Event{
-			ID: h.UUIDv4(), Subject: caller, Labels: labels[rng.IntN(len(labels))],
+			ID: h.UUIDv4(), Subject: &caller, Labels: labels[rng.IntN(len(labels))],
 			Time: first.Add(time.Duration(i) * interval), Value: new(quipu.Int(int64(i % 1000))),
 		}
 		for _, e.Name = range eventNames {
@@ -92,7 +92,7 @@ func (l monthLoad) verify(read func(name string) map[string]int64) {
 			if sums[e.Name] == nil {
 				sums[e.Name] = make(map[string]int64)
 			}
-			sums[e.Name][e.Subject] += e.Value.Floor()
+			sums[e.Name][*e.Subject] += e.Value.Floor()
 		}
 	}
 	for name, want := range sums {
@@ -214,7 +214,7 @@ func (db *postgres) insert(events []quipu.Event) {
 	sendBatches(events, func(batch []quipu.Event) {
 		var columns [6]pq.StringArray
 		for _, e := range batch {
-			row := [...]string{e.Name, e.ID, e.Subject, e.Labels["model"], e.Time.Format(time.RFC3339Nano), e.Value.String()}
+			row := [...]string{e.Name, e.ID, *e.Subject, e.Labels["model"], e.Time.Format(time.RFC3339Nano), e.Value.String()}
 			for i, value := range row {
 				columns[i] = append(columns[i], value)
 			}

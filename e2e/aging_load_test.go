@@ -153,9 +153,9 @@ func (w *agingWorkload) writeEvents() {
 		events := make([]quipu.Event, n)
 		for i := range events {
 			e := quipu.Event{ID: fmt.Sprint(i, "/", day), Time: w.noon(day).Add(-time.Duration(i%12) * time.Hour), Name: "calls"}
-			e.Subject, e.Labels = agingSubject(day, i/2), map[string]string{"plan": fmt.Sprint(i % 3)}
+			e.Subject, e.Labels = new(agingSubject(day, i/2)), map[string]string{"plan": fmt.Sprint(i % 3)}
 			if i%2 == 1 {
-				e.Name, e.Item = "models", fmt.Sprint(i/2%10)
+				e.Name, e.Item = "models", new(fmt.Sprint(i/2%10))
 			}
 			events[i] = e
 		}
@@ -254,7 +254,7 @@ func (w *agingWorkload) administer() {
 
 	trial, err := c.WithTenant(fmt.Sprint("trial-", w.day))
 	w.must(err)
-	_, err = trial.SendEvents(ctx, quipu.Event{Name: "calls", Subject: "visitor"})
+	_, err = trial.SendEvents(ctx, quipu.Event{Name: "calls", Subject: new("visitor")})
 	w.must(err)
 	w.must(trial.DeleteTenant(ctx))
 }

@@ -276,7 +276,7 @@ func startMoveLoad(t *testing.T, server string) *moveLoad {
 
 func writeRound(ctx context.Context, c *quipuclient.Client) error {
 	_, addErr := c.Add(ctx, "rounds", 1)
-	_, eventErr := c.SendEvents(ctx, quipu.Event{Name: "events", ID: c.NewID(), Subject: "ann"})
+	_, eventErr := c.SendEvents(ctx, quipu.Event{Name: "events", ID: c.NewID(), Subject: new("ann")})
 	_, consumeErr := c.Consume(ctx, []quipu.Quota{moveQuota}, quipu.Int(1))
 	return errors.Join(addErr, eventErr, consumeErr)
 }

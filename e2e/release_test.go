@@ -106,7 +106,7 @@ func writeReleaseTenant(t *testing.T, s *server, tenant string) {
 	}
 	s.mustRun("add", "hits", "5", "--tenant", tenant, "--request-id", "order-17", "--ttl", "24h")
 	_, zoneErr := c.SetTimeZone(t.Context(), usageZone)
-	_, eventErr := c.SendEvents(t.Context(), quipu.Event{ID: "1", Time: releaseTime, Name: "calls", Subject: "ann"})
+	_, eventErr := c.SendEvents(t.Context(), quipu.Event{ID: "1", Time: releaseTime, Name: "calls", Subject: new("ann")})
 	quotas := []quipu.Quota{releaseQuota}
 	_, quotaErr := c.Reserve(t.Context(), quotas, quipu.Int(7), time.Hour, quipuclient.WithID("job-1"))
 	if err := errors.Join(zoneErr, eventErr, quotaErr); err != nil {

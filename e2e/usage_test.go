@@ -46,8 +46,8 @@ func newUsageWorkload(n int) *usageWorkload {
 			w.bySubject[row], _ = w.bySubject[row].Add(tenth)
 		}
 		w.events = append(w.events,
-			quipu.Event{ID: fmt.Sprint("s", i), Time: at, Name: "seconds", Labels: labels, Subject: subject, Value: &tenth},
-			quipu.Event{ID: fmt.Sprint("u", i), Time: at, Name: "users", Labels: labels, Item: fmt.Sprint(i % 50)})
+			quipu.Event{ID: fmt.Sprint("s", i), Time: at, Name: "seconds", Labels: labels, Subject: &subject, Value: &tenth},
+			quipu.Event{ID: fmt.Sprint("u", i), Time: at, Name: "users", Labels: labels, Item: new(fmt.Sprint(i % 50))})
 		date := at.In(zone).Format(time.DateOnly) + "T00:00:00+05:30"
 		if tenths[date]++; users[date] == nil {
 			users[date] = make(map[int]bool)
@@ -161,7 +161,7 @@ func testEventsWithFaults(t *testing.T, nodes []*server, committer func() *serve
 // closeAndErase erases a subject that has an event, and closes the periods that are more than two days old.
 func closeAndErase(t *testing.T, c *quipuclient.Client) (verify func(*testing.T, *quipuclient.Client)) {
 	ctx, earlier := t.Context(), time.Now().Add(-time.Second)
-	sent := []quipu.Event{{ID: "1", Name: "calls", Subject: "gone"}, {ID: "2", Name: "calls", Subject: "stays"}}
+	sent := []quipu.Event{{ID: "1", Name: "calls", Subject: new("gone")}, {ID: "2", Name: "calls", Subject: new("stays")}}
 	_, sendErr := c.SendEvents(ctx, sent...)
 	eraseErr := c.EraseSubject(ctx, "gone")
 	_, closeErr := c.CloseUsage(ctx, earlier.AddDate(0, 0, -2).Format(time.DateOnly))
@@ -170,9 +170,9 @@ func closeAndErase(t *testing.T, c *quipuclient.Client) (verify func(*testing.T,
 	}
 	return func(t *testing.T, c *quipuclient.Client) {
 		t.Helper()
-		results, _ := c.SendEvents(ctx, sent[0], quipu.Event{ID: "3", Name: "calls", Subject: "gone", Time: earlier},
+		results, _ := c.SendEvents(ctx, sent[0], quipu.Event{ID: "3", Name: "calls", Subject: new("gone"), Time: earlier},
 			// Each result has its own error.
-			quipu.Event{ID: "4", Name: "calls", Subject: "stays", Time: earlier.AddDate(0, 0, -5)})
+			quipu.Event{ID: "4", Name: "calls", Subject: new("stays"), Time: earlier.AddDate(0, 0, -5)})
 		usage, err := c.Usage(ctx, quipuclient.UsageQuery{Name: "calls", By: []string{"subject"}})
 		if err != nil {
 			t.Fatal(err)

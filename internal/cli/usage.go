@@ -27,18 +27,14 @@ type eventCmd struct {
 }
 
 func (c *eventCmd) Run(ctx context.Context, cl *client.Client) error {
-	event := quipu.Event{ID: cl.NewID(), Time: c.Time, Name: c.Name, Labels: c.Label, Value: c.Value}
+	if slices.ContainsFunc([]*string{c.ID, c.Item, c.Subject}, func(s *string) bool { return s != nil && *s == "" }) {
+		return usageErrorf("--id, --item and --subject must not be empty")
+	}
+	event := quipu.Event{
+		ID: cl.NewID(), Time: c.Time, Name: c.Name, Labels: c.Label, Subject: c.Subject, Value: c.Value, Item: c.Item,
+	}
 	if c.ID != nil {
 		event.ID = *c.ID
-	}
-	if c.Item != nil {
-		event.Item = *c.Item
-	}
-	if c.Subject != nil {
-		event.Subject = *c.Subject
-	}
-	if slices.ContainsFunc([]*string{c.ID, c.Item, c.Subject}, func(s *string) bool { return s != nil && *s == "" }) {
-		return usageErrorf("--id, --item and --subject must not be empty") // the client would treat the flag as omitted
 	}
 	results, err := cl.SendEvents(ctx, event)
 	switch rejection, rejected := errors.AsType[*client.EventError](err); {

@@ -67,7 +67,8 @@ func (c *Client) newBatch(ops []Op, results []Result, atomic bool) (*transport.B
 	if err := c.checkReads(ops); err != nil {
 		return nil, err
 	}
-	b := &transport.Batch{Request: transport.Request{Method: http.MethodPost, Path: "/v1/batch"}}
+	tenant := cmp.Or(ops[0].Tenant, c.tenant)
+	b := &transport.Batch{Request: transport.Request{Method: http.MethodPost, Path: "/v1/batch", Tenant: tenant}}
 	writes, withoutID := 0, 0
 	for i, op := range ops {
 		op.Tenant = cmp.Or(op.Tenant, c.tenant)
@@ -102,7 +103,7 @@ func (c *Client) newBatch(ops []Op, results []Result, atomic bool) (*transport.B
 			b.MaxAge = c.maxAge
 		}
 	case len(ops) == 1 && b.ProxyMayRetry:
-		b.ShareKey = cmp.Or(ops[0].Tenant, c.tenant)
+		b.ShareKey = tenant
 	}
 	return b, nil
 }
@@ -142,6 +143,6 @@ func (c *Client) sendBatch(ctx context.Context, b *transport.Batch) error {
 
 // sharedBatch returns a request without entries for a route of the tenant that concurrent calls can share.
 func (c *Client) sharedBatch(route, field string) *transport.Batch {
-	request := transport.Request{Method: http.MethodPost, Path: c.tenantPath(route)}
+	request := transport.Request{Method: http.MethodPost, Path: c.tenantPath(route), Tenant: c.tenant}
 	return &transport.Batch{Request: request, Field: field, ShareKey: c.tenant}
 }

@@ -6,6 +6,8 @@ import (
 	"crypto/tls"
 	"net/http"
 	"net/url"
+	"os"
+	"slices"
 	"strings"
 	"time"
 
@@ -13,18 +15,21 @@ import (
 	"github.com/quipudb/quipu/clients/go/transport"
 )
 
-// DefaultServer is the server used if Config.Servers is empty.
+// DefaultServer is the server used if Config.Servers and QUIPU_SERVER are empty.
 const DefaultServer = transport.DefaultServer
 
 // Config configures a Client. The zero value is valid.
 type Config struct {
-	// Servers lists the nodes of one cluster (default [DefaultServer]). Each address is an http or
-	// https base URL, or host:port, which implies http unless TLS is set. The client uses one server
-	// until it fails, then switches to the next.
+	// Servers lists the nodes of one cluster. Each address is an http or https base URL, or host:port, which
+	// implies http unless TLS is set. The client uses one server until it fails, then switches to the next.
+	//
+	// The default is the environment variable QUIPU_SERVER, with commas between addresses, or else [DefaultServer].
 	Servers []string
 	// Token is the access token, if the servers require one. It is sent only to Servers: the client
 	// follows no redirects, and uses a proxy from the environment only for https. Over http, the token
 	// is not encrypted.
+	//
+	// The default is the environment variable QUIPU_TOKEN, unless Servers has an address that its own default lacks.
 	Token string
 	// TLS configures https, for example to trust a private CA. If it is set, http URLs are rejected.
 	// If it is nil, https URLs are verified against the system's CAs.
@@ -54,6 +59,21 @@ type Config struct {
 	Now func() time.Time
 }
 
+// useEnvironment sets the defaults of Servers and Token.
+func (c *Config) useEnvironment() {
+	defaults := strings.Split(cmp.Or(os.Getenv("QUIPU_SERVER"), strings.TrimPrefix(DefaultServer, "http://")), ",")
+	for i := range defaults {
+		defaults[i] = strings.TrimSpace(defaults[i])
+	}
+	if len(c.Servers) == 0 {
+		c.Servers = defaults
+	}
+	isOther := func(server string) bool { return !slices.Contains(defaults, server) }
+	if c.Token == "" && !slices.ContainsFunc(c.Servers, isOther) {
+		c.Token = os.Getenv("QUIPU_TOKEN")
+	}
+}
+
 // Client is a client for one Quipu cluster. It is safe for concurrent use.
 type Client struct {
 	transport *transport.Transport
@@ -66,6 +86,7 @@ type Client struct {
 // New returns a client without connecting to a server. If the configuration is invalid, the error
 // matches [quipu.ErrInvalid].
 func New(config Config) (*Client, error) {
+	config.useEnvironment()
 	t, err := transport.New(transport.Config{
 		Servers: config.Servers, Token: config.Token, TLS: config.TLS, HTTPClient: config.HTTPClient,
 		Timeout: config.Timeout, AttemptTimeout: config.AttemptTimeout, FailFast: config.FailFast, OnRetry: config.OnRetry,
@@ -141,7 +162,7 @@ func (c *Client) Ready(ctx context.Context) error {
 
 // do sends a request that is safe to repeat. See [transport.Transport.Do].
 func (c *Client) do(ctx context.Context, r transport.Request, body, response any, responseField string) error {
-	r.ResponseField = responseField
+	r.Tenant, r.ResponseField = c.tenant, responseField
 	return c.transport.Do(ctx, r, body, response)
 }
 

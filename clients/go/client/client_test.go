@@ -104,6 +104,15 @@ func TestEmptyID(t *testing.T) {
 	}
 }
 
+func TestEmptySubjectOrItem(t *testing.T) {
+	c, empty := newUnusedClient(t), ""
+	for _, event := range []quipu.Event{{Name: "n", Subject: &empty}, {Name: "n", Item: &empty}} {
+		if _, err := c.SendEvents(t.Context(), quipu.Event{Name: "valid"}, event); !errors.Is(err, quipu.ErrInvalid) {
+			t.Errorf("%+v: got %v, want ErrInvalid", event, err)
+		}
+	}
+}
+
 func errorOf(_ any, err error) error { return err }
 
 // TestServerAddresses checks that New accepts URLs and host:port, and explains invalid addresses.
@@ -247,7 +256,7 @@ func TestFailedDoIsNotApplied(t *testing.T) {
 
 // TestInvalidUTF8 checks text that JSON would turn into another name or ID.
 func TestInvalidUTF8(t *testing.T) {
-	const bad = "a\xff"
+	bad := "a\xff"
 	ctx, c, one := t.Context(), newUnusedClient(t), quipu.Int(1)
 	expectInvalid := func(_ any, err error) {
 		t.Helper()
@@ -259,7 +268,7 @@ func TestInvalidUTF8(t *testing.T) {
 		expectInvalid(c.Do(ctx, op))
 	}
 	for _, e := range []quipu.Event{
-		{ID: bad}, {Name: bad}, {Subject: bad}, {Item: bad}, {Labels: map[string]string{"a": bad}},
+		{ID: bad}, {Name: bad}, {Subject: &bad}, {Item: &bad}, {Labels: map[string]string{"a": bad}},
 	} {
 		expectInvalid(c.SendEvents(ctx, e))
 	}

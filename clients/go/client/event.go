@@ -47,8 +47,7 @@ func (c *Client) SendEvents(ctx context.Context, events ...quipu.Event) ([]Event
 	for i, event := range events {
 		event.ID = c.idOrNew(event.ID)
 		event.Time = event.Time.UTC() // RFC 3339 cannot express every offset
-		texts := slices.AppendSeq([]string{event.ID, event.Name, event.Subject, event.Item}, maps.Values(event.Labels))
-		body, err := encode(event, texts...)
+		body, err := encodeEvent(event)
 		if err != nil {
 			err = fmt.Errorf("event %d: %w", i, err)
 			return slices.Repeat([]EventResult{{Err: err}}, len(events)), err
@@ -61,6 +60,23 @@ func (c *Client) SendEvents(ctx context.Context, events ...quipu.Event) ([]Event
 		results[i].Err = b.Entries[i].Err
 	}
 	return results, err
+}
+
+func encodeEvent(event quipu.Event) ([]byte, error) {
+	texts := slices.AppendSeq([]string{event.ID, event.Name}, maps.Values(event.Labels))
+	for _, optional := range []struct {
+		field string
+		text  *string
+	}{{"subject", event.Subject}, {"item", event.Item}} {
+		if optional.text == nil {
+			continue
+		}
+		if *optional.text == "" {
+			return nil, quipu.Invalid(optional.field, "is empty: leave it nil for an event without one")
+		}
+		texts = append(texts, *optional.text)
+	}
+	return encode(event, texts...)
 }
 
 func (r *EventResult) decode(payload []byte) error {

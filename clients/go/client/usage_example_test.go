@@ -37,10 +37,11 @@ func ExampleClient_Usage() {
 	if _, err := c.SetTimeZone(ctx, "Asia/Kolkata"); err != nil { // before the first event
 		log.Fatal(err)
 	}
+	alice, bob := "alice", "bob"
 	if _, err := c.SendEvents(ctx,
-		quipu.Event{Name: "users", Labels: map[string]string{"app": "web"}, Item: "alice"},
-		quipu.Event{Name: "users", Labels: map[string]string{"app": "web"}, Item: "bob"},
-		quipu.Event{Name: "users", Labels: map[string]string{"app": "phone"}, Item: "alice"},
+		quipu.Event{Name: "users", Labels: map[string]string{"app": "web"}, Item: &alice},
+		quipu.Event{Name: "users", Labels: map[string]string{"app": "web"}, Item: &bob},
+		quipu.Event{Name: "users", Labels: map[string]string{"app": "phone"}, Item: &alice},
 	); err != nil {
 		log.Fatal(err)
 	}

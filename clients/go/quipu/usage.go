@@ -12,12 +12,12 @@ type Event struct {
 	// Name and Labels identify the counter or set. See [SeriesName].
 	Name   string            `json:"name"`
 	Labels map[string]string `json:"labels,omitempty"`
-	// Subject is the customer or user who caused the event, or empty. Reports can select, group and rank by it.
-	Subject string `json:"subject,omitempty"`
-	// At most one of Value and Item may be set. An event with neither adds 1 to a counter, so check that an item
-	// is not empty.
+	// Subject is the customer or user who caused the event, or nil. Reports can select, group and rank by it.
+	// An empty subject is an error, so that a failed lookup cannot bill the event to nobody.
+	Subject *string `json:"subject,omitempty"`
+	// At most one of Value and Item may be set. An event with neither adds 1 to a counter. An empty item is an error.
 	Value *Decimal `json:"value,omitempty"`
-	Item  string   `json:"item,omitempty"`
+	Item  *string  `json:"item,omitempty"`
 }
 
 // EventStatus reports whether an event was counted.

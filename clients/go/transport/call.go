@@ -25,6 +25,8 @@ type Request struct {
 	// Path is escaped, and starts with a slash.
 	Path  string
 	Query url.Values
+	// Tenant selects the calls that back off together with this one. It is not sent.
+	Tenant string
 	// ID, if not empty, is the Idempotency-Key header.
 	ID string
 	// Header has further headers, and may be nil.
@@ -105,7 +107,7 @@ func (t *Transport) Do(ctx context.Context, r Request, body, response any) (err 
 		return nil
 	}
 	target := t.target(&r)
-	t.call(ctx, []*Entry{e}, func(ctx context.Context, server *server, _ []*Entry) reply {
+	t.call(ctx, &r, []*Entry{e}, func(ctx context.Context, server *server, _ []*Entry) reply {
 		reply, payload := t.send(ctx, server, target, &r, e.Body)
 		if reply.err != nil && r.Problem != nil {
 			_ = decodeResponse(payload, r.Problem) // reply.err describes any other body
@@ -145,7 +147,7 @@ func (t *Transport) DoBatch(ctx context.Context, b *Batch) {
 		entries[i] = &b.Entries[i]
 	}
 	target := t.target(&b.Request)
-	t.call(ctx, entries, func(ctx context.Context, server *server, pending []*Entry) reply {
+	t.call(ctx, &b.Request, entries, func(ctx context.Context, server *server, pending []*Entry) reply {
 		m := message{server: server, target: target, request: b.Request, field: b.Field, proxyMayRetry: b.ProxyMayRetry}
 		for _, e := range pending {
 			m.bodies = append(m.bodies, e.Body)
@@ -161,8 +163,10 @@ func (t *Transport) DoBatch(ctx context.Context, b *Batch) {
 type attemptFunc func(ctx context.Context, server *server, pending []*Entry) reply
 
 // call sets the Err of each entry, with the outcome of all attempts together.
-func (t *Transport) call(ctx context.Context, entries []*Entry, attempt attemptFunc) {
-	interruption := t.retry(ctx, slices.Clone(entries), attempt)
+func (t *Transport) call(ctx context.Context, r *Request, entries []*Entry, attempt attemptFunc) {
+	gate := t.gates.join(gateKey{tenant: r.Tenant, stale: r.MaxAge != nil})
+	defer gate.quit()
+	interruption := t.retry(ctx, gate, slices.Clone(entries), attempt)
 	for _, e := range entries {
 		if e.Err == nil {
 			continue
@@ -182,18 +186,28 @@ func (t *Transport) call(ctx context.Context, entries []*Entry, attempt attemptF
 
 // retry tries each server in turn until the results are final, or a retry would be unsafe. It backs off after each full
 // round of servers. It returns an error only if ctx or Config.Timeout ended first.
-func (t *Transport) retry(ctx context.Context, pending []*Entry, attempt attemptFunc) error {
+func (t *Transport) retry(ctx context.Context, gate *gate, pending []*Entry, attempt attemptFunc) error {
 	delays := backoff.ExponentialBackOff{
 		InitialInterval: initialBackoff, MaxInterval: maxBackoff, Multiplier: 2, RandomizationFactor: 0.5,
 	}
 	dialFailures, tlsMismatches := 0, 0 // consecutive
-	position := t.rotation.current.Load()
+	var position uint64
 	deadline := time.Now().Add(t.config.Timeout) // a context would cost every call a second timer
-	timeout := t.firstAttemptTimeout(ctx, pending)
 	for n := 1; ; n++ {
+		if err := gate.enter(ctx, deadline, n > 1); err != nil {
+			if n == 1 {
+				record(pending, reply{err: neverSent(err, gate.lastFailure(t.rotation.at(position)))})
+			}
+			return err
+		}
+		position = max(position, t.rotation.current.Load())
+		server, timeout := t.rotation.at(position), t.config.AttemptTimeout
+		if n == 1 {
+			timeout = t.firstAttemptTimeout(ctx, deadline, pending)
+		}
 		start := time.Now()
 		attemptCtx, cancel := context.WithTimeout(ctx, min(timeout, deadline.Sub(start)))
-		reply := attempt(attemptCtx, t.rotation.at(position), pending)
+		reply := attempt(attemptCtx, server, pending)
 		reply.cutShort = reply.status == 0 && attemptCtx.Err() != nil && time.Since(start) < t.config.AttemptTimeout
 		cancel()
 
@@ -206,12 +220,15 @@ func (t *Transport) retry(ctx context.Context, pending []*Entry, attempt attempt
 			failure = record(pending, reply)
 		}
 		// Reads and rejected writes are sent again too, because they may depend on a write that failed temporarily.
+		sent := len(pending)
 		pending = slices.DeleteFunc(pending, func(e *Entry) bool { return e.IsWrite && e.Err == nil })
 		maybeApplied := slices.ContainsFunc(pending, func(e *Entry) bool { return e.maybeApplied })
-		if failure == nil {
-			return nil
+		var outage error
+		if failure != nil && t.handleFailure(position, reply, expired(ctx, deadline) == nil) && t.isWorthWaiting(reply) {
+			outage = failure
 		}
-		t.handleFailure(position, reply, expired(ctx, deadline) == nil)
+		gate.leave(server, !isTemporary(failure) || len(pending) < sent, outage)
+
 		switch {
 		case !isTemporary(failure):
 			return nil
@@ -229,12 +246,16 @@ func (t *Transport) retry(ctx context.Context, pending []*Entry, attempt attempt
 		if expired(ctx, deadline) == nil && t.config.OnRetry != nil {
 			t.config.OnRetry(failure)
 		}
-		if err := expired(ctx, deadline); err != nil {
-			return err
-		}
-		position = max(position+1, t.rotation.current.Load())
-		timeout = t.config.AttemptTimeout
+		position++
 	}
+}
+
+// isWorthWaiting reports whether other calls should wait after the failure r, instead of failing in the same way.
+func (t *Transport) isWorthWaiting(r reply) bool {
+	if errors.Is(r.err, ErrNoServer) {
+		return !t.config.FailFast && !isTLSMismatch(r.err)
+	}
+	return true
 }
 
 // expired is like ctx.Err for a context that also has the given deadline.
@@ -247,26 +268,26 @@ func expired(ctx context.Context, deadline time.Time) error {
 
 // firstAttemptTimeout leaves a write half of its time for another server. Otherwise one hung server
 // would make the outcome unknown.
-func (t *Transport) firstAttemptTimeout(ctx context.Context, entries []*Entry) time.Duration {
+func (t *Transport) firstAttemptTimeout(ctx context.Context, deadline time.Time, entries []*Entry) time.Duration {
 	writes := slices.ContainsFunc(entries, func(e *Entry) bool { return e.IsWrite })
 	atMostOnce := slices.ContainsFunc(entries, func(e *Entry) bool { return e.AtMostOnce })
 	if len(t.servers) == 1 || !writes || atMostOnce {
 		return t.config.AttemptTimeout
 	}
-	total := t.config.Timeout
-	if deadline, ok := ctx.Deadline(); ok {
-		total = min(total, time.Until(deadline))
+	if callerDeadline, ok := ctx.Deadline(); ok && callerDeadline.Before(deadline) {
+		deadline = callerDeadline
 	}
-	return min(t.config.AttemptTimeout, total/2)
+	return min(t.config.AttemptTimeout, time.Until(deadline)/2)
 }
 
-// handleFailure keeps later attempts, of any call, from failing in the same way as r.
-func (t *Transport) handleFailure(position uint64, r reply, mayRetry bool) {
+// handleFailure keeps later attempts, of any call, from failing in the same way as r. It reports
+// whether the server is at fault.
+func (t *Transport) handleFailure(position uint64, r reply, mayRetry bool) (serverFailed bool) {
 	if r.unsent {
-		return
+		return false
 	}
 	// An impatient caller says nothing about a server that answers others.
-	serverFailed := !r.cutShort || t.rotation.at(position).isSilent()
+	serverFailed = !r.cutShort || t.rotation.at(position).isSilent()
 	if serverFailed {
 		t.rotation.leave(position)
 	}
@@ -275,6 +296,7 @@ func (t *Transport) handleFailure(position uint64, r reply, mayRetry bool) {
 	if unanswered && (serverFailed || mayRetry) {
 		t.CloseIdle()
 	}
+	return serverFailed
 }
 
 // record stores the results of one attempt in its entries. It returns a temporary failure or the

@@ -48,6 +48,15 @@ func notSent(cause error) error {
 	return &quipu.Error{Code: quipu.CodeNotReady, Message: "not applied", Cause: cause}
 }
 
+// neverSent is the error of a call that ended before its first turn. failure may be nil. It
+// belongs to another call, so the error only quotes it.
+func neverSent(interruption, failure error) error {
+	if failure == nil {
+		return notSent(interruption)
+	}
+	return notSent(fmt.Errorf("%w while the client was backing off, after another call got: %v", interruption, failure))
+}
+
 // interruptedError is the last failure of a call that ended with its context. It matches both errors.
 type interruptedError struct{ last, interruption error }
 

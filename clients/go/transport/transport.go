@@ -3,8 +3,8 @@
 // package client, which is built on it.
 //
 // A call has one or more entries, such as the operations of a batch. It makes attempts until each
-// entry has a final result (call.go). An attempt is one HTTP request (http.go), or a part of one
-// (share.go), to one server (servers.go).
+// entry has a final result (call.go). An attempt waits for its turn (gate.go). It is one HTTP request
+// (http.go), or a part of one (share.go), to one server (servers.go).
 package transport
 
 import (
@@ -22,14 +22,15 @@ import (
 )
 
 const (
-	// DefaultServer is the server used if Config.Servers is empty.
+	// DefaultServer is the address of a node that runs on this machine with the default settings.
 	DefaultServer = "http://127.0.0.1:8080"
 
 	defaultTimeout        = 30 * time.Second
 	defaultAttemptTimeout = 7 * time.Second // longer than the server's default deadline of 5s
 )
 
-// Config configures a Transport. The fields are those of the same names in client.Config.
+// Config configures a Transport. The fields are those of the same names in client.Config, but Servers and
+// Token have no defaults.
 type Config struct {
 	Servers        []string
 	Token          string
@@ -47,6 +48,7 @@ type Transport struct {
 	servers  []string
 	http     *http.Client
 	rotation *rotation
+	gates    *gates
 	sharer   *sharer
 	query    url.Values // see WithQuery
 	// authorization is the Authorization header, or nil. It is a pointer, and config.Token is cleared,
@@ -68,11 +70,10 @@ func New(config Config) (*Transport, error) {
 	}
 	t.config.Timeout = cmp.Or(max(config.Timeout, 0), defaultTimeout)
 	t.config.AttemptTimeout = cmp.Or(max(config.AttemptTimeout, 0), defaultAttemptTimeout)
-	servers := config.Servers
-	if len(servers) == 0 {
-		servers = []string{strings.TrimPrefix(DefaultServer, "http://")}
+	if len(config.Servers) == 0 {
+		return nil, quipu.Invalid("server", "is missing: give at least one address")
 	}
-	for _, s := range servers {
+	for _, s := range config.Servers {
 		base, err := baseURL(s, config.TLS != nil)
 		if err != nil {
 			return nil, err
@@ -80,6 +81,7 @@ func New(config Config) (*Transport, error) {
 		t.servers = append(t.servers, base)
 		t.rotation.servers = append(t.rotation.servers, &server{url: base})
 	}
+	t.gates = &gates{servers: len(t.servers), open: make(map[gateKey]*gate)}
 	return t, nil
 }
 

@@ -56,7 +56,13 @@ func ParseEvent(data []byte) (quipu.Event, error) {
 		return quipu.Event{}, err
 	}
 	f := &decoder.last
-	event := quipu.Event{ID: e.ID, Name: f.name, Labels: f.labelMap(), Subject: e.Subject, Item: e.Item}
+	event := quipu.Event{ID: e.ID, Name: f.name, Labels: f.labelMap()}
+	if e.Subject != "" {
+		event.Subject = new(e.Subject)
+	}
+	if e.Item != "" {
+		event.Item = new(e.Item)
+	}
 	if f.hasValue {
 		event.Value = new(e.Value)
 	}

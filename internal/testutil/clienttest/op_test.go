@@ -185,7 +185,7 @@ func TestOddNames(t *testing.T) {
 			check(c.Delete(ctx, name))
 
 			check(c.SetTimeZone(ctx, "UTC"))
-			check(c.SendEvents(ctx, quipu.Event{ID: name, Name: name, Subject: name}))
+			check(c.SendEvents(ctx, quipu.Event{ID: name, Name: name, Subject: new(name)}))
 			expectOne(len(collect(t, c.Counters(ctx, name))))
 			expectOne(len(collect(t, c.UsageNames(ctx, name))))
 			usage, err := c.Usage(ctx, client.UsageQuery{Name: name, Subject: &name})

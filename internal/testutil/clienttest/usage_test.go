@@ -30,7 +30,9 @@ func TestEventsAfterRetry(t *testing.T) {
 			w.Header().Set("Quipu-Retried", "true")
 			s.api.ServeHTTP(w, r)
 		})
-		events := []quipu.Event{{ID: "1", Name: "c"}, {ID: "1", Name: "c", Subject: "other"}, {ID: "2", Name: "c", Item: "x"}}
+		events := []quipu.Event{
+			{ID: "1", Name: "c"}, {ID: "1", Name: "c", Subject: new("other")}, {ID: "2", Name: "c", Item: new("x")},
+		}
 		got, err := s.client.SendEvents(t.Context(), events...)
 		if got[0].Err != nil || got[0].Duplicate == byBalancer || !isBatchError(err) || !errors.Is(err, quipu.ErrUnknown) {
 			t.Errorf("by balancer %v: got %+v, %v; want the first event counted, and an unknown outcome", byBalancer, got, err)
