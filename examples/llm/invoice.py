@@ -8,7 +8,7 @@ from datetime import date, timedelta
 from quipu_client import Client, QuipuError
 
 tenant = os.getenv("QUIPU_TENANT", "llm")
-quipu = Client(os.getenv("QUIPU_SERVER", "127.0.0.1:8080"), tenant=tenant, token=os.getenv("QUIPU_TOKEN"))
+quipu = Client(tenant=tenant)  # reads QUIPU_SERVER and QUIPU_TOKEN
 
 
 def invoice(month: str) -> None:

@@ -36,7 +36,7 @@ RECORDING_TIMEOUT = 600  # seconds of outage after which reserving, billing and 
 
 log = logging.getLogger("llm")
 tenant = os.getenv("QUIPU_TENANT", "llm")
-quipu = AsyncClient(os.getenv("QUIPU_SERVER", "127.0.0.1:8080"), tenant=tenant, token=os.getenv("QUIPU_TOKEN"))
+quipu = AsyncClient(tenant=tenant)  # reads QUIPU_SERVER and QUIPU_TOKEN
 detached: set[asyncio.Task[Any]] = set()  # the event loop keeps only weak references
 
 

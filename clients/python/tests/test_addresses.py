@@ -11,13 +11,14 @@ import pytest
 
 from quipu_client import AsyncClient, QuipuError
 from quipu_client._transport import Attempt, Response
+from quipu_client._urllib3 import BlockingTransport
 
 
 class Clock:
     now = 0.0
 
 
-class PausingTransport:
+class PausingTransport(BlockingTransport):
     """Hands each attempt to the test, which completes it."""
 
     @types.coroutine
@@ -55,12 +56,13 @@ class Caller:
 def clock(monkeypatch: pytest.MonkeyPatch) -> Clock:
     clock = Clock()
     monkeypatch.setattr(time, "monotonic", lambda: clock.now)
+    monkeypatch.setattr("quipu_client._gate.PROBE_INTERVAL", 0)
     return clock
 
 
 def new_client(servers: str = "a:1,b:1,c:1", timeout: float = 30) -> AsyncClient:
     client = AsyncClient(servers, timeout=timeout)
-    client._cluster.transport = PausingTransport()  # type: ignore[assignment]
+    client._cluster.transport = PausingTransport()
     return client
 
 

@@ -245,7 +245,14 @@ def test_enums_send_their_value(client: Client, mixin: bool) -> None:
 
 def test_every_call_has_a_timeout(client: Client, proxy: Proxy) -> None:
     quota = Quota("q", "total", 1)
-    samples = {"ops": [Op.add("c")], "events": [Event("e")], "items": ["a"], "quota": quota, "quotas": [quota]}
+    samples: dict[str, object] = {
+        "ops": [Op.add("c")],
+        "events": [Event("e")],
+        "items": ["a"],
+        "quota": quota,
+        "quotas": [quota],
+    }
+    samples["before"] = date(2026, 1, 1)
     for name in dir(Client):
         if name.startswith("_") or name in ("close", "with_tenant"):
             continue

@@ -76,7 +76,7 @@ def test_response_size_is_limited(client: Client, proxy: Proxy, monkeypatch: pyt
 
 
 def test_cancellation(proxy: Proxy, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("quipu_client._aiohttp.MAX_CONNECTIONS", 1)
+    monkeypatch.setattr("quipu_client._gate.MAX_TENANT_ATTEMPTS", 1)
     client = AsyncClient(proxy.address, tenant=new_id(), timeout=PATIENCE, attempt_timeout=PATIENCE)
     applied = threading.Event()
     causes = []
@@ -150,21 +150,6 @@ def test_forgotten_connections_cost_one_attempt(client: Client, proxy: Proxy, ca
     concurrently(client, callers)
     client.get("c")
     assert len(forgotten.intersection(proxy.client_ports)) <= callers
-
-
-def test_hung_address_does_not_starve_the_others(node: Node, proxy: Proxy, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("quipu_client._aiohttp.MAX_CONNECTIONS", 1)
-
-    async def main() -> None:
-        async with AsyncClient([proxy.address, node.http], timeout=PATIENCE, attempt_timeout=PATIENCE) as client:
-            # The second call takes over the only connection to the hung address.
-            first, second = (asyncio.create_task(client.get("c")) for _ in range(2))
-            await first
-            assert not second.done()
-            second.cancel()
-
-    proxy.faults = [lose_request, hang]
-    asyncio.run(main())
 
 
 def test_close_spares_calls_in_flight(proxy: Proxy) -> None:
@@ -261,7 +246,9 @@ def test_concurrent_loops_keep_their_connections(proxy: Proxy) -> None:
     assert len(set(proxy.client_ports)) == 2
 
 
-def test_threads(node: Node) -> None:
+@pytest.mark.parametrize("limit", [2, 100])
+def test_threads(node: Node, monkeypatch: pytest.MonkeyPatch, limit: int) -> None:
+    monkeypatch.setattr("quipu_client._gate.MAX_TENANT_ATTEMPTS", limit)
     with Client(node.http, tenant=new_id()) as client, ThreadPoolExecutor(16) as threads:
         assert sorted(threads.map(client.add, ["c"] * 150)) == list(range(1, 151))
 
@@ -317,6 +304,31 @@ def test_tls_and_token(connect: Connect, node: Node, tmp_path: Path, caplog: pyt
             connect(secure.http, tls=tls).add("c")
         assert connect([DEAD_ADDRESS, secure.http], tls=tls, token=token).add("c") == 1
     assert token not in caplog.text
+
+
+@pytest.mark.parametrize(
+    ("given", "want"),
+    [
+        ({}, "Bearer secret"),
+        ({"token": "own"}, "Bearer own"),
+        ({"token": ""}, None),
+        ({"servers": "{}"}, "Bearer secret"),
+        ({"servers": "{},other:1"}, None),
+    ],
+)
+def test_environment(proxy: Proxy, monkeypatch: pytest.MonkeyPatch, given: dict[str, Any], want: str | None) -> None:
+    monkeypatch.setenv("QUIPU_SERVER", f"{DEAD_ADDRESS}, {proxy.address}")
+    monkeypatch.setenv("QUIPU_TOKEN", "secret")
+    got = []
+
+    def record(exchange: Exchange) -> None:
+        got.append(exchange.headers["Authorization"])
+        forward(exchange)
+
+    proxy.faults = [record]
+    with Client(**{name: value.format(proxy.address) for name, value in given.items()}) as client:
+        client.get("c")
+    assert got == [want]
 
 
 def test_bad_configuration() -> None:

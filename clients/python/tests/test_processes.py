@@ -58,7 +58,7 @@ def test_gevent(proxy: Proxy) -> None:
 
 
 @pytest.mark.parametrize("client", ["shared", "AsyncClient(address)"])
-@pytest.mark.parametrize("runner", ["asyncio.run", "run_without_shutdown"])
+@pytest.mark.parametrize("runner", ["asyncio.run", "run_without_shutdown", "run_without_closing"])
 def test_ended_loops_leave_nothing(node: Node, client: str, runner: str) -> None:
     program = f"""
         import asyncio, contextlib, gc, os, weakref
@@ -67,6 +67,9 @@ def test_ended_loops_leave_nothing(node: Node, client: str, runner: str) -> None
         def run_without_shutdown(call):
             with contextlib.closing(asyncio.new_event_loop()) as loop:
                 loop.run_until_complete(call)
+
+        def run_without_closing(call):
+            asyncio.new_event_loop().run_until_complete(call)
 
         async def main():
             loops.add(asyncio.get_running_loop())
@@ -79,6 +82,7 @@ def test_ended_loops_leave_nothing(node: Node, client: str, runner: str) -> None
         for _ in range(5):
             {runner}(main())
             gc.collect()
+            gc.collect()  # finalizers keep a loop alive for one collection
             files.append(len(os.listdir("/dev/fd")))
         assert len(loops) <= 1
         assert files[0] == files[-1], files

@@ -16,6 +16,7 @@ from ._errors import (
     UnknownOutcomeError,
 )
 from ._types import (
+    Calendar,
     Consumption,
     Counter,
     Event,
@@ -37,6 +38,7 @@ __all__ = [
     "AccessDeniedError",
     "Amount",
     "AsyncClient",
+    "Calendar",
     "Client",
     "Consumption",
     "Counter",

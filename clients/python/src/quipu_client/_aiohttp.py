@@ -7,12 +7,12 @@ import io
 import os
 import time
 import weakref
-from collections import defaultdict
 from collections.abc import AsyncGenerator
 from contextlib import suppress
 from typing import Any
 
-from ._transport import CONNECT_TIMEOUT, IDLE_TIMEOUT, MAX_CONNECTIONS, Attempt, Response, Server
+from ._gate import Gates
+from ._transport import CONNECT_TIMEOUT, IDLE_TIMEOUT, Attempt, Response
 
 try:
     import aiohttp
@@ -23,9 +23,11 @@ except ModuleNotFoundError as error:
 
 
 class AsyncioTransport:
-    def __init__(self) -> None:
-        # A forked process keeps its parent's pools: closing them would change the parent's epoll set.
-        self._pools: dict[tuple[int, asyncio.AbstractEventLoop], _Pool] = {}
+    async def gates(self) -> Gates:
+        return (await self._current_pool()).gates
+
+    def new_waiter(self) -> _Waiter:
+        return _Waiter()
 
     async def send(self, attempt: Attempt) -> None:
         pool = await self._current_pool()
@@ -40,13 +42,10 @@ class AsyncioTransport:
             task.cancel()
 
     async def _current_pool(self) -> _Pool:
-        owner = (os.getpid(), asyncio.get_running_loop())
-        pool = self._pools.get(owner)
+        pools = _current_pools()
+        pool = pools.get(self)
         if pool is None:
-            for pid, loop in list(self._pools):
-                if loop.is_closed():
-                    self._pools.pop((pid, loop), None)
-            pool = self._pools[owner] = _Pool()
+            pool = pools[self] = _Pool()
             await anext(pool.connector.shutdown_hook)
         return pool
 
@@ -54,66 +53,91 @@ class AsyncioTransport:
         await asyncio.sleep(seconds)
 
     async def close(self) -> None:
-        pool = self._pools.pop((os.getpid(), asyncio.get_running_loop()), None)
+        pool = _current_pools().pop(self, None)
         if pool and not pool.connector.attempts:  # a busy pool closes when its last attempt drops it
             pool.connector.abort()
             await asyncio.sleep(0)  # the loop closes the sockets in its next iteration
 
 
+def _current_pools() -> weakref.WeakKeyDictionary[AsyncioTransport, _Pool]:
+    """Returns the pools of the running loop in this process.
+
+    A pool refers to its loop, so the loop must be its only owner. Otherwise, a loop that the application drops without
+    closing it would keep its files open for as long as the client lives.
+    """
+    # A forked process keeps its parent's pools: closing them would change the parent's epoll set.
+    name = f"_quipu_client_pools_{os.getpid()}"
+    attributes = vars(asyncio.get_running_loop())
+    if name not in attributes:
+        attributes[name] = weakref.WeakKeyDictionary()
+    pools: weakref.WeakKeyDictionary[AsyncioTransport, _Pool] = attributes[name]
+    return pools
+
+
+class _Waiter:
+    def __init__(self) -> None:
+        self._event = asyncio.Event()
+
+    def wake(self) -> None:
+        self._event.set()
+
+    async def wait(self, seconds: float) -> None:
+        timer = asyncio.get_running_loop().call_later(seconds, self.wake)
+        try:
+            await self._event.wait()
+        finally:
+            timer.cancel()
+            self._event.clear()
+
+
 class _Pool:
-    """The connections of one event loop in one process."""
+    """The connections of one client on one event loop."""
 
     def __init__(self) -> None:
+        self.gates = Gates()
         self.connector = _Connector()
-        self._slots: dict[Server, asyncio.Semaphore] = defaultdict(lambda: asyncio.Semaphore(MAX_CONNECTIONS))
-        self._session = aiohttp.ClientSession(
+        self._loop = asyncio.get_running_loop()
+
+    def __del__(self) -> None:
+        """Closes the connections, from any thread. It starts no task, because the loop may be about to end."""
+        with suppress(RuntimeError):  # the loop is closed
+            self._loop.call_soon_threadsafe(self.connector.release)
+
+    async def send(self, attempt: Attempt) -> None:
+        task = asyncio.current_task()
+        self.connector.attempts[task] = attempt
+        # A session that outlived its attempt would log an error when its loop is collected.
+        session = aiohttp.ClientSession(
             connector=self.connector,
             cookie_jar=aiohttp.DummyCookieJar(),
             timeout=aiohttp.ClientTimeout(sock_connect=CONNECT_TIMEOUT),
             auto_decompress=False,
             trust_env=False,
         )
-        weakref.finalize(self, _release, asyncio.get_running_loop(), self._session, self.connector)
-
-    async def send(self, attempt: Attempt) -> None:
-        task = asyncio.current_task()
-        self.connector.attempts[task] = attempt
         try:
-            async with self._slots[attempt.request.server]:
-                await self._exchange(attempt)
+            await _exchange(session, attempt)
         except (OSError, aiohttp.ClientError, HttpProcessingError) as error:
             attempt.fail(error)
         finally:
+            session.detach()
             del self.connector.attempts[task]
 
-    async def _exchange(self, attempt: Attempt) -> None:
-        attempt.start()
-        request = attempt.request
-        scheme = "https" if request.server.tls else "http"
-        async with self._session.request(
-            request.method,
-            URL(f"{scheme}://{request.server.authority}{request.target}", encoded=True),
-            headers=request.headers,
-            data=io.BytesIO(request.body) if request.body else None,  # aiohttp warns about large bytes
-            ssl=request.server.tls or True,
-            allow_redirects=False,
-        ) as response:
-            while chunk := await response.content.readany():
-                attempt.receive(chunk)
-            attempt.response = Response(response.status, response.headers)
 
-
-def _release(loop: asyncio.AbstractEventLoop, session: aiohttp.ClientSession, connector: _Connector) -> None:
-    """Closes a dropped pool, from any thread. It starts no task, because the loop may be about to end."""
-
-    def close() -> None:
-        connector.abort()
-        with suppress(StopIteration):
-            connector.shutdown_hook.aclose().send(None)  # or asyncio would close it in a task
-
-    session.detach()  # or it logs "Unclosed client session"
-    with suppress(RuntimeError):  # the loop is closed
-        loop.call_soon_threadsafe(close)
+async def _exchange(session: aiohttp.ClientSession, attempt: Attempt) -> None:
+    attempt.start()
+    request = attempt.request
+    scheme = "https" if request.server.tls else "http"
+    async with session.request(
+        request.method,
+        URL(f"{scheme}://{request.server.authority}{request.target}", encoded=True),
+        headers=request.headers,
+        data=io.BytesIO(request.body) if request.body else None,  # aiohttp warns about large bytes
+        ssl=request.server.tls or True,
+        allow_redirects=False,
+    ) as response:
+        while chunk := await response.content.readany():
+            attempt.receive(chunk)
+        attempt.response = Response(response.status, response.headers)
 
 
 class _Connector(aiohttp.TCPConnector):
@@ -136,6 +160,12 @@ class _Connector(aiohttp.TCPConnector):
     def abort(self) -> None:
         for protocol in self._used:
             protocol.abort()
+
+    def release(self) -> None:
+        """Is like abort, for a connector that will not be used again."""
+        self.abort()
+        with suppress(StopIteration):
+            self.shutdown_hook.aclose().send(None)  # or asyncio would close it in a task
 
     async def connect(self, *args: Any, **kwargs: Any) -> aiohttp.connector.Connection:
         attempt = self.attempts[asyncio.current_task()]

@@ -8,7 +8,7 @@ import ssl
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from typing import Any, Concatenate, ParamSpec, TypeVar, cast
 
-from ._client import DEFAULT_ATTEMPT_TIMEOUT, DEFAULT_SERVER, DEFAULT_TIMEOUT, AsyncClient
+from ._client import DEFAULT_ATTEMPT_TIMEOUT, DEFAULT_TIMEOUT, AsyncClient
 from ._urllib3 import BlockingTransport
 
 P = ParamSpec("P")
@@ -65,8 +65,10 @@ class Client:
 
     Args:
         servers: Addresses as host:port or URLs, in a sequence or separated by commas. A retry goes to the next one.
+            The default is the environment variable QUIPU_SERVER, or else 127.0.0.1:8080.
         tenant: The tenant of all calls.
-        token: The secret of a token, if the cluster requires one.
+        token: The secret of a token, if the cluster requires one. The default is the environment variable
+            QUIPU_TOKEN, unless servers has an address that its own default lacks.
         tls: Enables TLS with these settings. An https URL needs none if a public authority signed its certificate.
         timeout: Seconds for a call with all its retries, or for one page of a listing or report.
             Each method also takes a timeout, which replaces this one.
@@ -75,7 +77,7 @@ class Client:
 
     def __init__(
         self,
-        servers: str | Sequence[str] = DEFAULT_SERVER,
+        servers: str | Sequence[str] | None = None,
         *,
         tenant: str = "default",
         token: str | None = None,
@@ -112,10 +114,16 @@ class Client:
     batch = _method(AsyncClient.batch)
     send_events = _method(AsyncClient.send_events)
     usage = _method(AsyncClient.usage)
+    close_usage = _method(AsyncClient.close_usage)
+    erase_subject = _method(AsyncClient.erase_subject)
+    time_zone = _method(AsyncClient.time_zone)
+    set_time_zone = _method(AsyncClient.set_time_zone)
     consume = _method(AsyncClient.consume)
     reserve = _method(AsyncClient.reserve)
     settle = _method(AsyncClient.settle)
     check_quota = _method(AsyncClient.check_quota)
+    set_quota_usage = _method(AsyncClient.set_quota_usage)
+    delete_quota = _method(AsyncClient.delete_quota)
     counters = _iterator(AsyncClient.counters)
     sets = _iterator(AsyncClient.sets)
     items = _iterator(AsyncClient.items)

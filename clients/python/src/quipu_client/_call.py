@@ -6,6 +6,7 @@ import itertools
 import json
 import logging
 import math
+import os
 import random
 import re
 import ssl
@@ -17,12 +18,14 @@ from typing import Any, Generic, Literal, TypeVar
 from urllib3.util import parse_url
 
 from ._errors import InvalidError, Part, PartlyAppliedError, QuipuError, UnavailableError, UnknownOutcomeError
+from ._gate import Gate
 from ._transport import Attempt, Request, Server, Transport
 from ._values import check_seconds, encode_json, expect, new_id
 from ._wire import MALFORMED, Failure, decode_foreign, decode_problem, is_problem
 
 T = TypeVar("T")
 
+_DEFAULT_SERVER = "127.0.0.1:8080"
 _MIN_BACKOFF = 0.01
 _MAX_BACKOFF = 1.0
 _MAX_SILENCE = 0.1  # seconds without an answer, after which a caller that gives up moves the client
@@ -44,13 +47,18 @@ class Entry:
 
     id: str | None = None
     body: object = None
+    idempotent: bool = False  # whether it is a write that needs no ID
     result: Any = None
     failure: Failure | None = None
     maybe_applied: bool = False
 
     @property
+    def is_write(self) -> bool:
+        return self.id is not None or self.idempotent
+
+    @property
     def applied(self) -> bool:
-        return self.id is not None and self.result is not None
+        return self.is_write and self.result is not None
 
     def record(self, result: object) -> None:
         if isinstance(result, Failure):
@@ -63,12 +71,13 @@ class Entry:
     def report(self) -> Part:
         if self.failure is None:
             return Part(self.id, "applied", self.result, None)
-        if self.id is None or not self.maybe_applied:
+        if not self.is_write or not self.maybe_applied:
             return Part(self.id, "not_applied", None, self.failure.error)
         # A refusal says nothing about an earlier attempt, which may even be still on its way.
-        error = UnknownOutcomeError(
-            f"the outcome is unknown ({self.failure.error}): repeat the write only with the ID {self.id!r}"
+        remedy = (
+            "it is safe to repeat the call" if self.idempotent else f"repeat the write only with the ID {self.id!r}"
         )
+        error = UnknownOutcomeError(f"the outcome is unknown ({self.failure.error}): {remedy}")
         error._id = self.id
         error.__cause__ = self.failure.error
         return Part(self.id, "unknown", None, error)
@@ -76,9 +85,9 @@ class Entry:
 
 @dataclass
 class Call(Generic[T]):
-    """A request that may take several attempts."""
+    """A request that may take several attempts. A POST has a list of entries, and the other methods have one."""
 
-    method: Literal["GET", "POST"]
+    method: Literal["GET", "POST", "PUT", "DELETE"]
     target: str
     entries: list[Entry]
     decode: Callable[[Any], T | Failure]  # decodes the result of one entry
@@ -86,10 +95,25 @@ class Call(Generic[T]):
     id: str | None = None  # the ID that repeats the whole call, if it has several entries
 
     def encode(self, pending: list[Entry]) -> bytes | None:
-        if self.method == "GET":
-            return None
         bodies = [entry.body for entry in pending]
-        return encode_json({self.envelope: bodies} if self.envelope else bodies)
+        if self.method == "POST":
+            return encode_json({self.envelope: bodies} if self.envelope else bodies)
+        return None if bodies[0] is None else encode_json(bodies[0])
+
+    def idempotency_key(self) -> str | None:
+        if self.method == "POST":
+            return None if self.envelope else new_id()  # only tells load balancers that they may retry a batch
+        id = self.entries[0].id
+        return None if id is None else f'"{id}"'  # the server removes one pair of quotes
+
+    def record_unsent(self, last_failure: str) -> None:
+        """Fails the entries of a call that has ended before its first turn."""
+        message = "the call timed out or was canceled, and was never sent"
+        if last_failure:
+            message += f": the client was backing off after another call got: {last_failure}"
+        for entry in self.entries:
+            if entry.failure is None and entry.result is None:
+                entry.record(Failure(UnavailableError(message)))
 
     def record(self, pending: list[Entry], attempt: Attempt) -> None:
         response = attempt.response
@@ -111,7 +135,7 @@ class Call(Generic[T]):
             data = json.loads(body)
             if is_problem(data, status):
                 return [decode_problem(data)] * count
-            if self.method == "GET":
+            if self.method != "POST":
                 return [self.decode(data)]
             results = expect(list, data["results"] if self.envelope else data)
             if len(results) == count:
@@ -131,7 +155,7 @@ class Call(Generic[T]):
         # The code "aborted" only means that another operation failed.
         first = next((error for error in unknown or errors if error.code != "aborted"), errors[0])
         error: QuipuError
-        if unknown and id is None:
+        if unknown and id is None and len(parts) > 1:
             error = UnknownOutcomeError(
                 f"{len(unknown)} of {len(parts)} outcomes are unknown ({first.__cause__}): "
                 "repeat the writes only with the IDs in .parts"
@@ -178,15 +202,18 @@ class Cluster:
 
     def __init__(
         self,
-        servers: str | Sequence[str],
+        servers: str | Sequence[str] | None,
         token: str | None,
         tls: ssl.SSLContext | None,
         timeout: float,
         attempt_timeout: float,
         transport: Transport,
     ) -> None:
-        addresses = servers.split(",") if isinstance(servers, str) else servers
-        self._servers = [_parse_address(address.strip(), tls) for address in addresses]
+        defaults = _split_addresses(os.environ.get("QUIPU_SERVER") or _DEFAULT_SERVER)
+        addresses = defaults if servers is None else _split_addresses(servers)
+        if token is None and set(addresses) <= set(defaults):
+            token = os.environ.get("QUIPU_TOKEN")
+        self._servers = [_parse_address(address, tls) for address in addresses]
         if not self._servers:
             raise InvalidError("servers is empty: must have at least one address")
         self._visit = _Visit(0)
@@ -200,13 +227,13 @@ class Cluster:
             self._headers["Authorization"] = "Bearer " + token
         self.transport = transport
 
-    async def run(self, call: Call[T], timeout: float | None) -> list[T]:
+    async def run(self, tenant: str, call: Call[T], timeout: float | None) -> list[T]:
         """Returns the result of each entry, or raises an error if any failed. timeout replaces the client's."""
         seconds = self._timeout if timeout is None else check_seconds("timeout", timeout)
         if not call.entries:
             return []
         try:
-            await self._retry(call, time.monotonic() + seconds)
+            await self._retry(tenant, call, time.monotonic() + seconds)
         except asyncio.CancelledError as cancellation:
             # Timeouts and task groups need this very exception, so only its cause can report the outcome.
             raise cancellation from call.error()
@@ -214,20 +241,32 @@ class Cluster:
             raise error
         return [entry.result for entry in call.entries]
 
-    async def _retry(self, call: Call[T], deadline: float) -> None:
+    async def _retry(self, tenant: str, call: Call[T], deadline: float) -> None:
         """Tries each server in turn, and backs off after each round."""
+        gates = await self.transport.gates()
+        gate = gates.of(tenant, len(self._servers))
         delays = backoff()
-        index = self._visit.index
         untrusted = set()
         reconnect = False
         for number in itertools.count(1):
             pending = [entry for entry in call.entries if not entry.applied]
-            seconds = deadline - time.monotonic()
-            if number == 1 and len(self._servers) > 1 and any(entry.id for entry in pending):
-                seconds /= 2  # leaves time to learn the outcome from another server
-            request = self._request(self._servers[index], call, pending)
-            attempt = Attempt(request, min(seconds, self._attempt_timeout), reconnect)
-            await self._send(index, attempt, call, pending)
+            waiter = self.transport.new_waiter()
+            try:
+                for each in gate, gates.shared:
+                    if not await each.enter(waiter, deadline, is_retry=number > 1):
+                        return
+                seconds = deadline - time.monotonic()
+                if number == 1:
+                    index = self._visit.index
+                    if len(self._servers) > 1 and any(entry.is_write for entry in pending):
+                        seconds /= 2  # leaves time to learn the outcome from another server
+                request = self._request(self._servers[index], call, pending)
+                attempt = Attempt(request, min(seconds, self._attempt_timeout), reconnect)
+                await self._send(gate, index, attempt, call, pending)
+            finally:
+                gates.shared.leave(waiter)
+                gate.leave(waiter)
+                call.record_unsent(gate.last_failure)
             temporary = [entry.failure.error for entry in pending if entry.failure and entry.failure.retryable]
             if not temporary:
                 return
@@ -249,36 +288,37 @@ class Cluster:
                 return
             await self.transport.sleep(delay)
 
-    async def _send(self, index: int, attempt: Attempt, call: Call[T], pending: list[Entry]) -> None:
-        """Makes one attempt, and moves the client to the next server if this one is at fault."""
+    async def _send(self, gate: Gate, index: int, attempt: Attempt, call: Call[T], pending: list[Entry]) -> None:
+        """Makes one attempt. It tells the gate the result, and moves the client on if the server is at fault."""
         visit = self._visit
         if visit.index != index:
             visit = _Visit(index)  # the client is elsewhere, so this attempt cannot move it
         if visit.reconnect:
             visit.reconnect = False
             attempt.reconnect = True
+        interrupted = True
         try:
             await self.transport.send(attempt)
-        except BaseException:
-            self._abandon(visit, attempt)
-            raise
+            interrupted = attempt.timed_out and attempt.timeout < self._attempt_timeout
         finally:
             call.record(pending, attempt)
+            failures = [entry.failure for entry in pending if entry.failure]
+            if interrupted:
+                # The caller may just be impatient, so only silence counts against the server.
+                at_fault = attempt.started is not None and visit.record_abandoned(attempt.started) >= _MAX_SILENCE
+            else:
+                at_fault = any(failure.retryable or failure.foreign for failure in failures)
 
-        failures = [entry.failure for entry in pending if entry.failure]
-        if attempt.timed_out and attempt.timeout < self._attempt_timeout:
-            self._abandon(visit, attempt)
-        elif any(failure.retryable or failure.foreign for failure in failures):
-            self._leave(visit, attempt)
-        else:
-            visit.record_answer()
+            if at_fault:
+                self._leave(visit, attempt)
+            elif not interrupted:
+                visit.record_answer()
 
-    def _abandon(self, visit: _Visit, attempt: Attempt) -> None:
-        """Handles a caller that gave up. It may just be impatient, so only silence counts against the server."""
-        if attempt.started is None:
-            return
-        if visit.record_abandoned(attempt.started) >= _MAX_SILENCE:
-            self._leave(visit, attempt)
+            temporary = [failure.error for failure in failures if failure.retryable]
+            if not temporary or any(entry.applied for entry in pending):
+                gate.record_answer()
+            elif at_fault and not attempt.tls_mismatch:  # other calls should not wait for a wrong configuration
+                gate.record_failure(index, str(temporary[0]))
 
     def _leave(self, visit: _Visit, attempt: Attempt) -> None:
         if visit is self._visit:
@@ -288,11 +328,16 @@ class Cluster:
     def _request(self, server: Server, call: Call[T], pending: list[Entry]) -> Request:
         body = call.encode(pending)
         headers = {"Host": server.authority, **self._headers}
-        if call.method == "POST":
+        if body is not None:
             headers["Content-Type"] = "application/json"
-            if call.envelope is None:
-                headers["Idempotency-Key"] = new_id()  # only tells load balancers that they may retry a batch
+        if key := call.idempotency_key():
+            headers["Idempotency-Key"] = key
         return Request(server, call.method, server.path + call.target, headers, body)
+
+
+def _split_addresses(servers: str | Sequence[str]) -> list[str]:
+    addresses = servers.split(",") if isinstance(servers, str) else servers
+    return [address.strip() for address in addresses]
 
 
 def _parse_address(address: str, tls: ssl.SSLContext | None) -> Server:

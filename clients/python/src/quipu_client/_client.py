@@ -18,6 +18,7 @@ from ._call import Call, Cluster, Entry
 from ._errors import InvalidError
 from ._transport import Transport
 from ._types import (
+    Calendar,
     Consumption,
     Counter,
     Event,
@@ -34,6 +35,7 @@ from ._types import (
 )
 from ._values import (
     Amount,
+    check_request_id,
     check_string,
     check_strings,
     check_text,
@@ -50,7 +52,6 @@ from ._values import (
 
 T = TypeVar("T")
 
-DEFAULT_SERVER = "127.0.0.1:8080"
 DEFAULT_TIMEOUT = 30.0
 DEFAULT_ATTEMPT_TIMEOUT = 7.0
 _USAGE_PAGE_ROWS = 10_000
@@ -64,7 +65,7 @@ class AsyncClient:
 
     def __init__(
         self,
-        servers: str | Sequence[str] = DEFAULT_SERVER,
+        servers: str | Sequence[str] | None = None,
         *,
         tenant: str = "default",
         token: str | None = None,
@@ -176,7 +177,7 @@ class AsyncClient:
         bodies = [_wire.encode_event(event) for event in events]
         entries = [Entry(body["id"], body) for body in bodies]
         call: Call[EventResult] = Call("POST", self._target("events"), entries, _wire.decode_event, "events")
-        return await self._cluster.run(call, timeout)
+        return await self._cluster.run(self._tenant, call, timeout)
 
     async def usage(
         self,
@@ -221,6 +222,35 @@ class AsyncClient:
             report.rows.extend(page.rows)
             report = replace(report, closed=report.closed and page.closed)
         return report
+
+    async def close_usage(self, before: date, *, timeout: float | None = None) -> Calendar:
+        """Makes the history before a time final, and rejects the events that are dated earlier. It cannot be undone.
+
+        before is a date in the tenant's time zone, or a datetime at a whole hour, and must be in the past.
+        If a later time is already closed, it fails with "precondition-failed". It needs an admin token.
+        """
+        entry = Entry(body={"before": encode_time("before", before)}, idempotent=True)
+        return await self._run(Call("PUT", self._target("usage/closed"), [entry], _wire.decode_calendar), timeout)
+
+    async def erase_subject(self, subject: str, *, timeout: float | None = None) -> None:
+        """Deletes the history of a subject, also in closed periods. It needs an admin token.
+
+        Totals, and reports that are not by subject, keep its share. After UnknownOutcomeError, repeat the call.
+        """
+        target = self._target(f"subjects/{encode_segment('subject', subject)}")
+        await self._run(Call("DELETE", target, [Entry(idempotent=True)], _wire.decode_erasure), timeout)
+
+    async def time_zone(self, *, timeout: float | None = None) -> Calendar:
+        """Returns the tenant's time zone, and the end of its closed history."""
+        return await self._get("time-zone", _wire.decode_calendar, timeout)
+
+    async def set_time_zone(self, name: str, *, timeout: float | None = None) -> Calendar:
+        """Fixes the tenant's time zone, such as "Europe/Berlin". Call it before the first event or quota.
+
+        If the tenant already has another one, it fails with "precondition-failed".
+        """
+        entry = Entry(body={"timeZone": check_text("name", name)}, idempotent=True)
+        return await self._run(Call("PUT", self._target("time-zone"), [entry], _wire.decode_calendar), timeout)
 
     async def consume(
         self, quotas: Iterable[Quota], amount: Amount = 1, *, id: str | None = None, timeout: float | None = None
@@ -286,6 +316,35 @@ class AsyncClient:
             amount=None if quota.amount is ... else encode_amount("amount", quota.amount),
         )
 
+    async def set_quota_usage(
+        self,
+        name: str,
+        step: Step,
+        used: Amount,
+        *,
+        if_used: Amount | EllipsisType = ...,
+        id: str | None = None,
+        timeout: float | None = None,
+    ) -> QuotaStatus:
+        """Sets the usage of a quota's current period, and leaves its reservations open. It needs an admin token.
+
+        If if_used is given and the usage has another value, it fails with "precondition-failed".
+        """
+        body = without_none(
+            used=encode_amount("used", used),
+            ifUsed=None if if_used is ... else encode_amount("if_used", if_used),
+        )
+        entry = Entry(check_request_id(id_or_new(id)), body)
+        return await self._run(Call("PUT", self._quota_target(name, step), [entry], _wire.decode_quota), timeout)
+
+    async def delete_quota(self, name: str, step: Step, *, id: str | None = None, timeout: float | None = None) -> bool:
+        """Deletes a quota with its usage, and returns whether it existed. It needs an admin token.
+
+        While the quota has an open reservation, it fails with "reservation-open".
+        """
+        entry = Entry(check_request_id(id_or_new(id)))
+        return await self._run(Call("DELETE", self._quota_target(name, step), [entry], _wire.decode_deletion), timeout)
+
     def counters(self, prefix: str = "", *, timeout: float | None = None) -> AsyncIterator[Counter]:
         """Iterates over the counters, in byte order of their names."""
         return self._list("counters", _wire.decode_counter, prefix, timeout)
@@ -318,7 +377,7 @@ class AsyncClient:
         entries = [Entry(body.get("id"), body) for body in bodies]
         target = "/v1/batch?int64=string" + ("&atomic=true" if atomic else "")
         call: Call[Result] = Call("POST", target, entries, _wire.decode_result, id=id)
-        return await self._cluster.run(call, timeout)
+        return await self._cluster.run(self._tenant, call, timeout)
 
     async def _write_items(
         self, kind: Literal["addItem", "removeItem"], name: str, items: Iterable[str], id: str, timeout: float | None
@@ -338,12 +397,14 @@ class AsyncClient:
     ) -> T:
         entry = Entry(id, {"id": id, **action})
         call: Call[T] = Call("POST", self._target("quota-batch"), [entry], decode, "requests")
-        [result] = await self._cluster.run(call, timeout)
-        return result
+        return await self._run(call, timeout)
 
     async def _get(self, path: str, decode: Callable[[Any], T], timeout: float | None, /, **query: object) -> T:
-        call: Call[T] = Call("GET", self._target(path, **query), [Entry()], decode)
-        [result] = await self._cluster.run(call, timeout)
+        return await self._run(Call("GET", self._target(path, **query), [Entry()], decode), timeout)
+
+    async def _run(self, call: Call[T], timeout: float | None) -> T:
+        """Runs a call that has one entry."""
+        [result] = await self._cluster.run(self._tenant, call, timeout)
         return result
 
     async def _list(
@@ -360,6 +421,9 @@ class AsyncClient:
             elements, cursor = await self._get(path, decode_page, timeout, **query, cursor=cursor)
             for element in elements:
                 yield element
+
+    def _quota_target(self, name: str, step: Step) -> str:
+        return self._target(f"quotas/{encode_segment('name', name)}", step=check_text("step", step))
 
     def _target(self, path: str, /, **query: object) -> str:
         encoded = urlencode(without_none(**query, int64="string"), doseq=True)

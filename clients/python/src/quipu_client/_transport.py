@@ -6,7 +6,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import NamedTuple, Protocol
 
-MAX_CONNECTIONS = 100  # for each server, so that a hung one cannot starve the others
+from ._gate import Gates, Waiter
+
 MAX_RESPONSE_BYTES = 64 << 20
 CONNECT_TIMEOUT = 2.0
 IDLE_TIMEOUT = 30.0
@@ -90,6 +91,8 @@ class Attempt:
 
 
 class Transport(Protocol):
+    async def gates(self) -> Gates: ...
+    def new_waiter(self) -> Waiter: ...
     async def send(self, attempt: Attempt) -> None: ...
     async def sleep(self, seconds: float) -> None: ...
     async def close(self) -> None: ...

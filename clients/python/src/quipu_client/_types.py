@@ -153,6 +153,17 @@ class Usage:
 
 
 @dataclass(frozen=True)
+class Calendar:
+    """Describes the periods of a tenant's history and quotas."""
+
+    time_zone: str
+    fixed: bool
+    """If false, the tenant has no time zone yet, and time_zone is the node's default."""
+    closed_before: datetime | None
+    """Events that are dated earlier are rejected."""
+
+
+@dataclass(frozen=True)
 class Quota:
     """A limit per period. The name and the step identify it, and each call may pass another limit."""
 

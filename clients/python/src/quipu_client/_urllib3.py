@@ -9,6 +9,7 @@ from __future__ import annotations
 import io
 import os
 import socket
+import threading
 import time
 from collections import defaultdict, deque
 from contextlib import suppress
@@ -19,7 +20,8 @@ from urllib3.connection import HTTPConnection
 from urllib3.exceptions import HTTPError
 from urllib3.util import wait_for_read
 
-from ._transport import CONNECT_TIMEOUT, IDLE_TIMEOUT, MAX_CONNECTIONS, Attempt, Response, Server
+from ._gate import Gates
+from ._transport import CONNECT_TIMEOUT, IDLE_TIMEOUT, Attempt, Response, Server
 
 
 class BlockingTransport:
@@ -27,6 +29,15 @@ class BlockingTransport:
 
     def __init__(self) -> None:
         self._idle: dict[Server, deque[_Connection]] = defaultdict(deque)
+        # By process ID. A forked process lacks the threads that hold its parent's turns and locks.
+        self._gates: dict[int, Gates] = {}
+
+    async def gates(self) -> Gates:
+        pid = os.getpid()
+        return self._gates.get(pid) or self._gates.setdefault(pid, Gates())
+
+    def new_waiter(self) -> _Waiter:
+        return _Waiter()
 
     async def send(self, attempt: Attempt) -> None:
         idle = self._idle[attempt.request.server]
@@ -39,7 +50,7 @@ class BlockingTransport:
             try:
                 keep_alive = connection.exchange(attempt)
             finally:
-                if keep_alive and len(idle) < MAX_CONNECTIONS:
+                if keep_alive:
                     idle.append(connection)
                 else:
                     connection.close()
@@ -52,6 +63,18 @@ class BlockingTransport:
     async def close(self) -> None:
         for idle in list(self._idle.values()):
             _close_all(idle)
+
+
+class _Waiter:
+    def __init__(self) -> None:
+        self._event = threading.Event()
+
+    def wake(self) -> None:
+        self._event.set()
+
+    async def wait(self, seconds: float) -> None:
+        self._event.wait(min(seconds, threading.TIMEOUT_MAX))
+        self._event.clear()
 
 
 def _take(idle: deque[_Connection]) -> _Connection | None:

@@ -39,6 +39,13 @@ def id_or_new(id: str | None) -> str:
     return new_id() if id is None else check_text("id", id)
 
 
+def check_request_id(id: str) -> str:
+    """Checks an ID that is sent in a header."""
+    if not re.fullmatch("[!-~]+", id):
+        raise InvalidError(f"id is {id!r}: must contain only visible ASCII characters")
+    return id
+
+
 def unwrap_enum(value: object) -> Any:
     return value.value if isinstance(value, Enum) else value
 

@@ -14,6 +14,7 @@ from ._errors import (
     UnavailableError,
 )
 from ._types import (
+    Calendar,
     Consumption,
     Counter,
     Event,
@@ -200,6 +201,22 @@ def decode_usage_page(data: Any) -> tuple[Usage, str]:
     ]
     page = Usage(decode_time(data["from"]), decode_time(data["to"]), data["timeZone"], data["closed"], rows)
     return page, data.get("cursor", "")
+
+
+def decode_calendar(data: Any) -> Calendar:
+    return Calendar(
+        time_zone=data["timeZone"],
+        fixed=data["fixed"],
+        closed_before=decode_time(data["closedBefore"]) if "closedBefore" in data else None,
+    )
+
+
+def decode_erasure(data: Any) -> str:
+    return expect(str, data["erased"])
+
+
+def decode_deletion(data: Any) -> bool:
+    return expect(bool, data["deleted"])
 
 
 def decode_quota(data: Any) -> QuotaStatus:

@@ -1,0 +1,115 @@
+"""Makes each attempt wait for its turn. docs/guides/writing-a-client.md gives the rule, which all libraries share.
+
+If each call retried by itself, the calls that pile up during an outage would become a load that outlasts it
+(Bronson et al., "Metastable Failures in Distributed Systems", HotOS 2021).
+"""
+
+import math
+import threading
+import time
+import weakref
+from collections import OrderedDict
+from typing import Protocol
+
+MAX_TENANT_ATTEMPTS = 100
+MAX_CLIENT_ATTEMPTS = 200  # each needs a connection; one stalled tenant cannot take them all
+PROBE_INTERVAL = 0.1  # seconds between the starts of a tenant's attempts during an outage
+
+
+class Waiter(Protocol):
+    """Suspends the thread or the task of one attempt."""
+
+    def wake(self) -> None:
+        """Ends the current or the next wait."""
+
+    async def wait(self, seconds: float) -> None: ...
+
+
+class Gate:
+    """Limits the attempts in flight, and spaces them out while all servers are failing."""
+
+    def __init__(self, capacity: int, servers: int) -> None:
+        self._capacity = capacity
+        self._servers = servers
+        self._lock = threading.RLock()  # a signal handler may make a call too
+        self._in_flight: set[Waiter] = set()
+        self._waiting: OrderedDict[Waiter, None] = OrderedDict()  # the oldest call is first
+        self._newest_next = False
+        self._failed: set[int] = set()  # the servers that have failed since the last final answer
+        self._next_probe = -math.inf
+        # The blocking client has no timers, so one waiter wakes up for each probe.
+        self._timekeeper: Waiter | None = None
+        self.last_failure = ""  # since the last final answer
+
+    async def enter(self, waiter: Waiter, deadline: float, is_retry: bool) -> bool:
+        """Waits for a turn, and returns false if the deadline comes first. The caller must always call leave."""
+        with self._lock:
+            self._waiting[waiter] = None
+            self._waiting.move_to_end(waiter, last=not is_retry)
+        while (now := time.monotonic()) < deadline:
+            with self._lock:
+                self._admit()
+                if waiter in self._in_flight:
+                    return True
+                until = min(deadline, self._next_probe) if waiter is self._timekeeper else deadline
+            await waiter.wait(until - now)
+        return False
+
+    def leave(self, waiter: Waiter) -> None:
+        """Ends a turn, or the wait for one."""
+        with self._lock:
+            self._waiting.pop(waiter, None)
+            self._in_flight.discard(waiter)
+            self._admit()
+
+    def record_answer(self) -> None:
+        with self._lock:
+            self._failed.clear()
+            self._next_probe = -math.inf
+            self.last_failure = ""
+
+    def record_failure(self, server: int, message: str) -> None:
+        with self._lock:
+            self._failed.add(server)
+            self.last_failure = message
+
+    def _admit(self) -> None:
+        """Gives the free turns to the oldest and the newest call alternately.
+
+        With only the oldest, a long queue would leave each attempt too little time for an answer. With only the
+        newest, a call could wait forever.
+        """
+        while self._waiting and len(self._in_flight) < self._capacity:
+            if len(self._failed) == self._servers:
+                now = time.monotonic()
+                if now < self._next_probe:
+                    self._appoint_timekeeper()
+                    return
+                self._next_probe = now + PROBE_INTERVAL
+            waiter, _ = self._waiting.popitem(last=self._newest_next)
+            self._newest_next = not self._newest_next
+            self._in_flight.add(waiter)
+            waiter.wake()
+        self._timekeeper = None
+
+    def _appoint_timekeeper(self) -> None:
+        if self._timekeeper not in self._waiting:
+            self._timekeeper = next(reversed(self._waiting))
+            self._timekeeper.wake()
+
+
+class Gates:
+    """The gates of a client in one process or event loop. An attempt passes its tenant's, and then the shared one."""
+
+    def __init__(self) -> None:
+        self.shared = Gate(MAX_CLIENT_ATTEMPTS, servers=1)  # gets no failures, so it never spaces attempts out
+        self._lock = threading.RLock()
+        self._tenants: weakref.WeakValueDictionary[str, Gate] = weakref.WeakValueDictionary()
+
+    def of(self, tenant: str, servers: int) -> Gate:
+        """Returns the gate of a tenant, which lasts while any call holds it."""
+        with self._lock:
+            gate = self._tenants.get(tenant)
+            if gate is None:
+                gate = self._tenants[tenant] = Gate(MAX_TENANT_ATTEMPTS, servers)
+            return gate
