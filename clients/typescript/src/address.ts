@@ -1,6 +1,6 @@
 import { invalid } from './errors.js';
 
-export const DEFAULT_ADDRESS = 'http://127.0.0.1:8080';
+export const DEFAULT_ADDRESS = '127.0.0.1:8080';
 const MAX_SILENCE_MS = 100;
 
 /** A node or load balancer. It tracks requests, to tell a hung server from an impatient caller. */
@@ -11,13 +11,14 @@ export class Address {
   #silenceMs = 0;
   #updatedAt = 0;
 
-  constructor(server: string) {
-    const text = /^[^/]+:\d+$/.test(server) ? `http://${server}` : server;
+  constructor(server: string, requireTls: boolean) {
+    const text = /^[^/]+:\d+$/.test(server) ? `${requireTls ? 'https' : 'http'}://${server}` : server;
     const url = URL.canParse(text) ? new URL(text) : undefined;
     if (!url || !/^https?:$/.test(url.protocol) || url.href !== url.origin + url.pathname) {
       // The address is not quoted, because it may contain a password.
-      throw invalid('servers', `must be host:port or URLs such as ${DEFAULT_ADDRESS}, without credentials or a query`);
+      throw invalid('servers', 'must be host:port or http or https URLs, without credentials or a query');
     }
+    if (requireTls && url.protocol !== 'https:') throw invalid('servers', 'must use https, because tls is set');
     this.url = url.href.replace(/\/$/, '');
   }
 

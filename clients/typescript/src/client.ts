@@ -9,11 +9,12 @@ import {
   encodeSegment,
   newId,
   type Query,
+  withQuery,
 } from './encode.js';
 import { BatchError, invalid, UnknownOutcomeError } from './errors.js';
 import type * as wire from './openapi.js';
 import { Entry, Retrier, refuseOptions } from './retry.js';
-import { batchRoute, type EventStatus, eventsRoute, quotaRoute, type Route, readRoute } from './routes.js';
+import { batchRoute, type EventStatus, eventsRoute, quotaRoute, type Route, singleRoute } from './routes.js';
 import type {
   AddOptions,
   BatchOptions,
@@ -24,6 +25,7 @@ import type {
   Operation,
   ReserveOptions,
   SetOptions,
+  SetQuotaUsageOptions,
   SettleOptions,
   UsageEvent,
   UsageOptions,
@@ -34,6 +36,8 @@ import type {
 const READS = new Set<Operation['op']>(['get', 'getField', 'hasItem', 'count']);
 const NAMES_PER_PAGE = 1000;
 const ROWS_PER_PAGE = 10_000;
+/** The option with which withTenant passes on its retrier. */
+const RETRIER = Symbol('retrier');
 
 /**
  * A client for one tenant of a Quipu cluster. Create one and reuse it, so that concurrent calls can share requests.
@@ -44,20 +48,18 @@ const ROWS_PER_PAGE = 10_000;
  */
 export class Client {
   readonly tenant: string;
-  #retrier: Retrier;
+  readonly #retrier: Retrier;
 
   constructor(options: ClientOptions = {}) {
     if (typeof options !== 'object') throw invalid('options', 'must be an object, such as { servers: url }');
     const { tenant, ...rest } = { tenant: 'default', ...options };
     this.tenant = checkName('tenant', tenant);
-    this.#retrier = new Retrier(rest);
+    this.#retrier = RETRIER in options ? (options[RETRIER] as Retrier) : new Retrier(rest);
   }
 
   /** Returns a client for another tenant, which shares this client's settings and requests. */
   withTenant(tenant: string): Client {
-    const client = new Client({ tenant });
-    client.#retrier = this.#retrier;
-    return client;
+    return new Client({ tenant, [RETRIER]: this.#retrier } as ClientOptions);
   }
 
   /** Adds to a counter, and returns its new value. */
@@ -153,6 +155,38 @@ export class Client {
   }
 
   /**
+   * Makes the history before a time final, and rejects the events that are dated earlier. It cannot be undone, and
+   * needs an admin token. If a later time is already closed, it fails with `precondition-failed`.
+   *
+   * @param before A whole hour in the past, or a date in the tenant's time zone such as `'2026-04-01'`.
+   */
+  async closeUsage(before: Date | string, options: CallOptions = {}): Promise<wire.Calendar> {
+    return this.#putCalendar('usage/closed', { before }, options);
+  }
+
+  /**
+   * Deletes the history of a subject, also in closed periods. Totals, and reports that are not by subject, keep its
+   * share. It needs an admin token. After an {@link UnknownOutcomeError}, repeat the call.
+   */
+  async eraseSubject(subject: string, options: CallOptions = {}): Promise<void> {
+    const target = withQuery(this.#path(`subjects/${encodeSegment('subject', subject)}`));
+    await this.#sendOne(singleRoute<{ erased: string }>('DELETE', target, 'erased'), new Entry('', ''), options);
+  }
+
+  /** Returns the tenant's time zone, and the end of its closed history. */
+  async timeZone(options: CallOptions = {}): Promise<wire.Calendar> {
+    return this.#read<wire.Calendar>('time-zone', 'timeZone', {}, options);
+  }
+
+  /**
+   * Fixes the tenant's time zone, such as `'Europe/Berlin'`. Call it before the first event or quota. If the tenant
+   * already has another one, it fails with `precondition-failed`.
+   */
+  async setTimeZone(timeZone: string, options: CallOptions = {}): Promise<wire.Calendar> {
+    return this.#putCalendar('time-zone', { timeZone }, options);
+  }
+
+  /**
    * Uses an amount of each quota, or of none.
    *
    * @throws {QuotaExceededError} if a quota has no room for the amount.
@@ -194,6 +228,29 @@ export class Client {
     const query: Query = { ...rest, limit: encodeAmount('limit', limit) };
     if ('amount' in quota) query.amount = encodeAmount('amount', amount);
     return this.#read<wire.QuotaStatus>(`quotas/${encodeSegment('name', name)}`, 'remaining', query, options);
+  }
+
+  /** Sets the usage of a quota's current period, and leaves its reservations open. It needs an admin token. */
+  async setQuotaUsage(
+    name: string,
+    step: wire.Quota['step'],
+    used: Amount,
+    options: SetQuotaUsageOptions = {},
+  ): Promise<wire.QuotaStatus> {
+    const { id = newId(), ifUsed, ...call } = options;
+    const body = encodeJson('ifUsed' in options ? { used, ifUsed } : { used });
+    const route = singleRoute<wire.QuotaStatus>('PUT', this.#quotaTarget(name, step), 'used');
+    return this.#sendOne({ ...route, id }, new Entry(body, checkId(id)), call);
+  }
+
+  /**
+   * Deletes a quota with its usage, and reports whether it existed. It needs an admin token. While the quota has an
+   * open reservation, it fails with `reservation-open`.
+   */
+  async deleteQuota(name: string, step: wire.Quota['step'], options: WriteOptions = {}): Promise<boolean> {
+    const { id = newId(), ...call } = options;
+    const route = singleRoute<{ deleted: boolean }>('DELETE', this.#quotaTarget(name, step), 'deleted');
+    return (await this.#sendOne({ ...route, id }, new Entry('', checkId(id)), call)).deleted;
   }
 
   /** Lists the counters. Like all listings, it fetches pages as needed, so it is not a snapshot. */
@@ -275,11 +332,21 @@ export class Client {
   }
 
   #read<T>(path: string, required: keyof T & string, query: Query, options: CallOptions): Promise<T> {
-    return this.#sendOne(readRoute<T>(this.#path(path), query, required), new Entry(''), options);
+    return this.#sendOne(singleRoute<T>('GET', withQuery(this.#path(path), query), required), new Entry(''), options);
+  }
+
+  /** Makes a write that is safe to repeat without an ID. */
+  #putCalendar(path: string, body: object, options: CallOptions): Promise<wire.Calendar> {
+    const route = singleRoute<wire.Calendar>('PUT', withQuery(this.#path(path)), 'timeZone');
+    return this.#sendOne(route, new Entry(encodeJson(body), ''), options);
+  }
+
+  #quotaTarget(name: string, step: wire.Quota['step']): string {
+    return withQuery(this.#path(`quotas/${encodeSegment('name', name)}`), { step });
   }
 
   async #sendOne<T>(route: Route<T>, entry: Entry<T>, options: CallOptions): Promise<T> {
-    await this.#retrier.run(route, [entry], options);
+    await this.#retrier.run(this.tenant, route, [entry], options);
     const final = entry.outcome(options.signal);
     if (final.outcome !== 'applied') throw final.error;
     return final.result;
@@ -287,7 +354,7 @@ export class Client {
 
   async #sendAll<T>(route: Route<T>, entries: Entry<T>[], options: CallOptions): Promise<T[]> {
     if (entries.length === 1) return [await this.#sendOne(route, entries[0] as Entry<T>, options)];
-    await this.#retrier.run(route, entries, options);
+    await this.#retrier.run(this.tenant, route, entries, options);
     const outcomes = entries.map((entry) => entry.outcome(options.signal));
     if (!outcomes.every((each) => each.outcome === 'applied')) throw new BatchError(outcomes);
     return outcomes.map(({ result }) => result);

@@ -13,7 +13,7 @@ const MAX_AMOUNT_LENGTH = 128;
 const DECIMAL = /^-?(0|[1-9]\d*)(?:\.(\d+))?(?:e([+-]?\d+))?$/i;
 const BOUND_FIELDS = new Set(['lower', 'upper']);
 // The following must not be undefined. If they were omitted, the server would count 1, or select all subjects.
-const AMOUNT_FIELDS = new Set(['delta', 'value', 'amount', 'limit']);
+const AMOUNT_FIELDS = new Set(['delta', 'value', 'amount', 'limit', 'used', 'ifUsed']);
 const NAME_FIELDS = new Set(['name', 'item', 'subject']);
 
 /** Returns a new request ID, which is a UUIDv7 (RFC 9562). */
@@ -108,7 +108,7 @@ export function encodeJson(entry: object): string {
 /** Encodes a name as one segment of a path. */
 export function encodeSegment(field: string, name: string): string {
   if (name === '.' || name === '..') {
-    throw invalid(field, `cannot be "${name}" in this call, because fetch removes it from a URL even if it is escaped`);
+    throw invalid(field, `cannot be "${name}" in this call, because a URL loses it even if it is escaped`);
   }
   return encodeURIComponent(checkName(field, name));
 }

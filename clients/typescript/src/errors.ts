@@ -43,6 +43,7 @@ export class EventRejectedError extends NotAppliedError {
 export class UnknownOutcomeError extends QuipuError {
   override name = 'UnknownOutcomeError';
   readonly outcome = 'unknown';
+  /** Empty for a method that takes no ID, such as `closeUsage`, because it is always safe to repeat. */
   readonly id: string;
   /** The HTTP status, if the call ended with a response that was not Quipu's. */
   readonly status: number | undefined;
@@ -50,7 +51,8 @@ export class UnknownOutcomeError extends QuipuError {
   constructor(id: string, cause: unknown, status?: number) {
     // The cause stays out of the message. Redis packages look for NOSCRIPT there, and would resend with a new ID.
     const prefix = status === undefined ? '' : `unexpected response with status ${status}: `;
-    super(`${prefix}the write may have been applied: repeat it only with the ID ${JSON.stringify(id)}`, { cause });
+    const remedy = id === '' ? 'it is safe to repeat it' : `repeat it only with the ID ${JSON.stringify(id)}`;
+    super(`${prefix}the write may have been applied: ${remedy}`, { cause });
     this.id = id;
     this.status = status;
   }

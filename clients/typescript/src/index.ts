@@ -10,6 +10,7 @@ export {
   UnknownOutcomeError,
 } from './errors.js';
 export type {
+  Calendar,
   Consumption,
   Counter,
   ItemSet,

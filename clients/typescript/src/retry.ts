@@ -1,6 +1,8 @@
 // The retry loop of every HTTP call, and the rules for outcomes.
 import { Address, DEFAULT_ADDRESS } from './address.js';
 import { invalid, NotAppliedError, type Outcome, UnknownOutcomeError } from './errors.js';
+import { Gate } from './gate.js';
+import { newFetch } from './http.js';
 import { Failure, type Route } from './routes.js';
 import { Dispatcher } from './sharing.js';
 import { backoffMs, checkTimeout, DEFAULT_ATTEMPT_TIMEOUT_MS, DEFAULT_TIMEOUT_MS, wait } from './time.js';
@@ -13,7 +15,7 @@ export class Entry<T> {
   /** Never cleared by a refusal, because a delayed attempt can still be applied after it. */
   #maybeApplied = false;
 
-  /** A write must have an ID, and a read must not. */
+  /** A read has no ID. A write that is safe to repeat without one has the empty string. */
   constructor(
     readonly json: string,
     readonly id?: string,
@@ -52,11 +54,29 @@ export class Entry<T> {
   }
 }
 
+/** A call in progress. */
+interface Call<T> {
+  readonly route: Route<T>;
+  readonly signal: AbortSignal | undefined;
+  readonly deadline: number;
+  readonly gate: Gate;
+  /** The entries that the next attempt sends. */
+  pending: Entry<T>[];
+  /** Whether the next attempt needs a request of its own. */
+  alone: boolean;
+  /** Selects the address of the next attempt, like the position of the Retrier. */
+  position: number;
+  failures: number;
+  readonly misconfigured: Set<Address>;
+}
+
 export class Retrier {
   readonly #addresses: Address[];
   readonly #timeoutMs: number;
   readonly #attemptTimeoutMs: number;
   readonly #dispatcher: Dispatcher;
+  /** Holds a tenant's gate only while it has calls in progress. */
+  readonly #gates = new Map<string, Gate>();
   /**
    * Selects the address that calls use, modulo their number. It only grows, so that a late failure
    * cannot move a client that has left an address and returned to it.
@@ -64,75 +84,101 @@ export class Retrier {
   #position = 0;
 
   constructor(options: Omit<ClientOptions, 'tenant'>) {
-    const { servers = DEFAULT_ADDRESS, timeoutMs, attemptTimeoutMs, token, fetch, ...unknown } = options;
+    const defaults = splitAddresses(process.env.QUIPU_SERVER || DEFAULT_ADDRESS);
+    const { servers = defaults, timeoutMs, attemptTimeoutMs, token, tls, fetch, ...unknown } = options;
     refuseOptions(unknown);
-    this.#addresses = [servers].flat().map((server) => new Address(server));
+    const addresses = splitAddresses(servers);
+    this.#addresses = addresses.map((server) => new Address(server, tls !== undefined));
     if (this.#addresses.length === 0) throw invalid('servers', 'must not be empty');
     this.#timeoutMs = checkTimeout('timeoutMs', timeoutMs ?? DEFAULT_TIMEOUT_MS);
     this.#attemptTimeoutMs = checkTimeout('attemptTimeoutMs', attemptTimeoutMs ?? DEFAULT_ATTEMPT_TIMEOUT_MS);
-    this.#dispatcher = new Dispatcher(new Transport(token, fetch));
+    if (tls && fetch) throw invalid('tls', 'cannot be combined with fetch');
+    const defaultToken = addresses.every((each) => defaults.includes(each)) ? process.env.QUIPU_TOKEN : undefined;
+    this.#dispatcher = new Dispatcher(new Transport(token ?? defaultToken, fetch ?? newFetch(tls)));
   }
 
   /** Sends the entries until each has a final result, or the call times out or is canceled. */
-  async run<T>(route: Route<T>, entries: Entry<T>[], options: CallOptions): Promise<void> {
+  async run<T>(tenant: string, route: Route<T>, entries: Entry<T>[], options: CallOptions): Promise<void> {
     const { signal, timeoutMs = this.#timeoutMs, ...unknown } = options;
     refuseOptions(unknown);
     if (signal && !signal.addEventListener) throw invalid('signal', 'must be an AbortSignal');
     const deadline = performance.now() + checkTimeout('timeoutMs', timeoutMs);
-    const misconfigured = new Set<Address>();
-    const isWrite = entries.some((entry) => entry.isWrite);
-    let pending = entries;
-    let alone = !isWrite; // reads need not wait for the commits of other calls
-    let position = 0;
-    let failures = 0;
 
-    while (pending.length > 0 && !signal?.aborted) {
-      const remainingMs = deadline - performance.now();
-      if (remainingMs <= 0) return;
-      let limitMs = Math.min(this.#attemptTimeoutMs, remainingMs);
-      if (isWrite && failures === 0 && this.#addresses.length > 1) {
-        limitMs = Math.min(limitMs, timeoutMs / 2); // leaves time to learn the outcome elsewhere
-      }
-      position = Math.max(position, this.#position);
-      const address = this.#addresses[position % this.#addresses.length] as Address;
-      const json = pending.map((entry) => entry.json);
-      const attempt = this.#dispatcher.start(address, route, json, alone);
-      const reply = await wait(limitMs, signal, attempt.reply);
-
-      if (!reply) {
-        attempt.leave();
-        const wasSent = attempt.state !== 'waiting';
-        for (const entry of pending) entry.record(undefined, wasSent);
-        // A caller that gives up early does not show that the address has failed.
-        const waitedInFull = limitMs === this.#attemptTimeoutMs && !signal?.aborted;
-        if (wasSent && (waitedInFull || address.isSilent())) this.#moveFrom(position);
-        if (limitMs === remainingMs) return; // a timer can fire just before the deadline
-      } else {
-        const { results, retried } = reply;
-        const failure = results instanceof Failure ? results : undefined;
-        if (failure?.kind === 'blocked') this.#moveFrom(position);
-        if (attempt.state === 'shared' && mayConcernAnotherCall(reply)) {
-          for (const entry of pending) entry.record(undefined, retried || failure?.maybeApplied);
-          alone = true;
-          continue;
-        }
-        for (const [i, entry] of pending.entries()) {
-          entry.record(results instanceof Failure ? results : results[i], retried);
-        }
-        if (failure?.kind === 'misconfigured') misconfigured.add(address);
-        if (!isRetryable(reply) || misconfigured.size === this.#addresses.length) return;
-        pending = pending.filter((entry) => !(entry.isWrite && entry.succeeded));
-        this.#moveFrom(position);
-      }
-
-      position++;
-      failures++;
-      if (failures % this.#addresses.length === 0) {
-        const delay = backoffMs(failures / this.#addresses.length, reply?.retryAfterMs);
-        if (performance.now() + delay >= deadline) return;
-        await wait(delay, signal);
-      }
+    const gate = this.#gates.get(tenant) ?? new Gate(this.#addresses.length);
+    this.#gates.set(tenant, gate);
+    gate.calls++;
+    try {
+      const alone = !entries.some((entry) => entry.isWrite); // reads need not wait for the commits of other calls
+      const progress = { pending: entries, alone, position: 0, failures: 0, misconfigured: new Set<Address>() };
+      await this.#retry({ route, signal, deadline, gate, ...progress });
+    } finally {
+      gate.calls--;
+      if (gate.calls === 0) this.#gates.delete(tenant);
     }
+  }
+
+  async #retry<T>(call: Call<T>): Promise<void> {
+    const { signal, deadline, gate } = call;
+    while (call.pending.length > 0 && !isOver(call)) {
+      if (!gate.tryEnter() && !(await waitForTurn(call))) return;
+      const delayMs = await this.#attempt(call).finally(() => gate.leave());
+      if (delayMs === undefined || performance.now() + delayMs >= deadline) return;
+      if (delayMs > 0) await wait(delayMs, signal);
+    }
+  }
+
+  /** Makes one attempt. It returns the delay before the next one, or undefined if the call has ended. */
+  async #attempt<T>(call: Call<T>): Promise<number | undefined> {
+    const { signal, gate, pending } = call;
+    call.position = Math.max(call.position, this.#position);
+    const address = this.#addresses[call.position % this.#addresses.length] as Address;
+    const remainingMs = call.deadline - performance.now();
+    let limitMs = Math.min(this.#attemptTimeoutMs, remainingMs);
+    if (call.failures === 0 && this.#addresses.length > 1 && pending.some((entry) => entry.isWrite)) {
+      limitMs = Math.min(limitMs, remainingMs / 2); // leaves time to learn the outcome elsewhere
+    }
+    const json = pending.map((entry) => entry.json);
+    const attempt = this.#dispatcher.start(address, call.route, json, call.alone);
+    const reply = await wait(limitMs, signal, attempt.reply);
+
+    if (!reply) {
+      attempt.leave();
+      const wasSent = attempt.state !== 'waiting';
+      for (const entry of pending) entry.record(undefined, wasSent);
+      // A caller that gives up early does not show that the address has failed.
+      const waitedInFull = limitMs === this.#attemptTimeoutMs && !signal?.aborted;
+      if (wasSent && (waitedInFull || address.isSilent())) {
+        this.#moveFrom(call.position);
+        gate.recordFailure(address, `no response from ${address.url}`);
+      }
+      return limitMs === remainingMs ? undefined : this.#backOff(call); // a timer can fire just before the deadline
+    }
+
+    const { results, retried } = reply;
+    const failure = results instanceof Failure ? results : undefined;
+    if (failure?.kind === 'blocked') this.#moveFrom(call.position);
+    reportToGate(gate, address, reply, pending);
+    if (attempt.state === 'shared' && mayConcernAnotherCall(reply)) {
+      for (const entry of pending) entry.record(undefined, retried || failure?.maybeApplied);
+      call.alone = true;
+      return 0;
+    }
+    for (const [i, entry] of pending.entries()) {
+      entry.record(results instanceof Failure ? results : results[i], retried);
+    }
+    if (failure?.kind === 'misconfigured') call.misconfigured.add(address);
+    if (!retryableFailure(reply) || call.misconfigured.size === this.#addresses.length) return undefined;
+    call.pending = pending.filter((entry) => !(entry.isWrite && entry.succeeded));
+    this.#moveFrom(call.position);
+    return this.#backOff(call, reply.retryAfterMs);
+  }
+
+  /** Moves a call to its next address. It returns a delay, which is 0 until the call has tried them all. */
+  #backOff<T>(call: Call<T>, retryAfterMs?: number): number {
+    call.position++;
+    call.failures++;
+    const rounds = call.failures / this.#addresses.length;
+    return Number.isInteger(rounds) ? backoffMs(rounds, retryAfterMs) : 0;
   }
 
   /** Moves the client to its next address, unless it is not at this position. */
@@ -141,9 +187,40 @@ export class Retrier {
   }
 }
 
-function isRetryable({ results }: Reply<unknown>): boolean {
-  if (results instanceof Failure) return results.retryable;
-  return results.some((result) => result instanceof Failure && result.retryable);
+function splitAddresses(servers: string | readonly string[]): string[] {
+  return [servers].flat().flatMap((list) => `${list}`.split(',').map((address) => address.trim()));
+}
+
+function isOver<T>({ signal, deadline }: Call<T>): boolean {
+  return signal?.aborted || performance.now() >= deadline;
+}
+
+/** Returns false if the call ends before it gets a turn. */
+async function waitForTurn<T>(call: Call<T>): Promise<boolean> {
+  const { gate } = call;
+  if (await gate.enter(call.deadline - performance.now(), call.signal, call.failures > 0)) {
+    if (!isOver(call)) return true;
+    gate.leave();
+  }
+  const reason = gate.lastFailure === undefined ? '' : `, one of which failed with: ${gate.lastFailure}`;
+  const error = new NotAppliedError('deadline', `the call timed out while it waited behind other calls${reason}`);
+  for (const entry of call.pending) entry.record(new Failure('unreachable', error));
+  return false;
+}
+
+function retryableFailure({ results }: Reply<unknown>): Failure | undefined {
+  return [results].flat().find((result): result is Failure => result instanceof Failure && result.retryable);
+}
+
+/** Tells the gate whether a reply has a final answer, or has failed as a whole. */
+function reportToGate<T>(gate: Gate, address: Address, reply: Reply<T>, entries: Entry<T>[]): void {
+  const { results } = reply;
+  const failure = retryableFailure(reply);
+  const applied =
+    Array.isArray(results) && results.some((each, i) => entries[i]?.isWrite && !(each instanceof Failure));
+  if (!failure || applied) gate.recordAnswer();
+  // Other calls should not wait for a wrong configuration.
+  else if (failure.kind !== 'misconfigured') gate.recordFailure(address, failure.error.message);
 }
 
 /** Reports whether a request was refused as a whole, which one malformed entry can cause. */

@@ -1,5 +1,5 @@
 // Describes the routes that the client uses, and classifies their responses.
-import { type Query, withQuery } from './encode.js';
+import { withQuery } from './encode.js';
 import { EventRejectedError, NotAppliedError, QuotaExceededError } from './errors.js';
 import type * as wire from './openapi.js';
 
@@ -32,14 +32,17 @@ export class Failure {
   }
 }
 
-/** A route that takes a list of entries, and returns a result for each. A GET has one empty entry. */
+/** A route that takes a list of entries, and returns a result for each. Only a POST has several. */
 export interface Route<T> {
+  method: 'GET' | 'POST' | 'PUT' | 'DELETE';
   /** The path and the query. */
   target: string;
   /** Calls with the same key may share a request. */
   shareKey?: string;
-  /** Returns the body of a POST, given entries that are separated by commas. */
-  body?: (entries: string) => string;
+  /** The request ID of a write that does not have it in its body. */
+  id?: string | undefined;
+  /** Returns the body, given entries that are separated by commas. */
+  body: (entries: string) => string;
   /** Extracts the results. It throws if the response has another shape. */
   decode(response: unknown): (T | Failure)[];
 }
@@ -63,6 +66,7 @@ export function decodeProblem(problem: unknown): Failure {
 
 export function batchRoute(tenant: string, atomic: boolean): Route<wire.Result> {
   return {
+    method: 'POST',
     target: withQuery('/v1/batch', atomic ? { atomic } : {}),
     shareKey: atomic ? undefined : `batch ${tenant}`,
     body: (entries) => `[${entries}]`,
@@ -79,6 +83,7 @@ export type EventStatus = 'accepted' | 'duplicate';
 
 export function eventsRoute(path: string): Route<EventStatus> {
   return {
+    method: 'POST',
     target: withQuery(path),
     shareKey: path,
     body: (entries) => `{"events":[${entries}]}`,
@@ -94,6 +99,7 @@ function decodeEvent({ status, reason, detail }: wire.EventResult): EventStatus 
 
 export function quotaRoute(path: string): Route<wire.Consumption | wire.Reservation> {
   return {
+    method: 'POST',
     target: withQuery(path),
     shareKey: path,
     body: (entries) => `{"requests":[${entries}]}`,
@@ -105,10 +111,12 @@ export function quotaRoute(path: string): Route<wire.Consumption | wire.Reservat
   };
 }
 
-/** Returns a GET route. The required field tells its responses from those of other servers. */
-export function readRoute<T>(path: string, query: Query, required: keyof T & string): Route<T> {
+/** Returns a route with one entry, which is the body. The required field tells its responses from other servers'. */
+export function singleRoute<T>(method: Route<T>['method'], target: string, required: keyof T & string): Route<T> {
   return {
-    target: withQuery(path, query),
+    method,
+    target,
+    body: (entry) => entry,
     decode(response: T) {
       if (response[required] === undefined) throw new TypeError(`the field ${required} is missing`);
       return [response];

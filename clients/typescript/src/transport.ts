@@ -9,7 +9,6 @@ const MAX_RESPONSE_BYTES = 64 * 1024 * 1024;
 const MAX_QUOTED_LENGTH = 200;
 // Codes of failed TLS handshakes. Other TLS errors can occur after the request was sent.
 const TLS_MISMATCH = /^(CERT_|UNABLE_TO_|ERR_TLS_CERT_)|SELF_SIGNED_CERT/;
-const BROKEN_CONNECTION = new Set(['ECONNRESET', 'EPIPE', 'UND_ERR_SOCKET']);
 // Codes for the statuses of foreign responses.
 const STATUS_CODES: Record<number, string> = {
   401: 'unauthenticated',
@@ -23,7 +22,7 @@ export interface Reply<T> {
   /** One result for each entry, or the failure of the whole request. */
   results: (T | Failure)[] | Failure;
   status?: number;
-  /** The transport or a load balancer resent the request. The results cover only the last copy. */
+  /** A load balancer resent the request. The results cover only the last copy. */
   retried?: boolean;
   retryAfterMs?: number;
 }
@@ -32,40 +31,32 @@ export class Transport {
   readonly #token: string | undefined;
   readonly #fetch: Fetch;
 
-  constructor(token: string | undefined, customFetch: Fetch = (url, init) => fetch(url, init)) {
-    // fetch would quote an invalid header in its error.
+  constructor(token: string | undefined, fetch: Fetch) {
+    // fetch could quote an invalid header in its error.
     if (token && /[^!-~]/.test(token)) {
       throw invalid('token', 'must contain only visible ASCII characters, without spaces or line breaks');
     }
     this.#token = token;
-    this.#fetch = customFetch;
+    this.#fetch = fetch;
   }
 
   /** Sends the entries to one address. The promise never rejects. */
   async send<T>(address: Address, route: Route<T>, entries: string[], signal: AbortSignal): Promise<Reply<T>> {
     address.requestStarted();
-    let reply = await this.#roundTrip(address.url, route, entries, signal);
-    if (isBrokenConnection(reply)) {
-      // A gateway may have forgotten all idle connections, and fetch offers no way to close them.
-      // But it uses the first free slot of its pool, and the slot that just failed will reconnect.
-      // Resend before another request takes that slot. Every write has an ID, so this is safe.
-      reply = await this.#roundTrip(address.url, route, entries, signal);
-      reply.retried = true;
-    }
+    const reply = await this.#roundTrip(address.url, route, entries, signal);
     address.requestEnded(reply.status !== undefined);
     return reply;
   }
 
   async #roundTrip<T>(address: string, route: Route<T>, entries: string[], signal: AbortSignal): Promise<Reply<T>> {
-    const body = route.body?.(entries.join(','));
+    const body = route.body(entries.join(',')) || undefined;
     const headers: Record<string, string> = {};
     if (this.#token) headers.Authorization = `Bearer ${this.#token}`;
-    if (body) {
-      headers['Content-Type'] = 'application/json';
-      headers['Idempotency-Key'] = newId(); // only lets proxies retry; each write has its own ID in the body
-    }
+    if (body) headers['Content-Type'] = 'application/json';
+    const { method, id } = route;
+    if (method === 'POST') headers['Idempotency-Key'] = newId(); // only lets proxies retry; the body has the IDs
+    if (id) headers['Idempotency-Key'] = `"${id}"`; // the server removes one pair of quotes
     try {
-      const method = body ? 'POST' : 'GET';
       const response = await this.#fetch(address + route.target, { method, headers, body, signal, redirect: 'manual' });
       const text = await readBody(response.body);
       const { status } = response;
@@ -76,7 +67,7 @@ export class Transport {
         retryAfterMs: 1000 * Number(response.headers.get('Retry-After')) || 0,
       };
     } catch (error) {
-      // fetch only says "fetch failed". Under Jest, its errors are from another realm, and fail instanceof.
+      // The global fetch only says "fetch failed". Under Jest, its errors are from another realm, and fail instanceof.
       const cause = (error as Error | undefined)?.cause ?? error;
       const message = `no response from ${address}: ${cause}`;
       return { results: new Failure(classify(cause), new NotAppliedError('unavailable', message, { cause })) };
@@ -129,20 +120,13 @@ function decodeMilliseconds(value: unknown): void {
   }
 }
 
-function isBrokenConnection({ results }: Reply<unknown>): boolean {
-  if (!(results instanceof Failure) || !results.maybeApplied) return false;
-  const { code = '' } = (results.error.cause ?? {}) as NodeJS.ErrnoException;
-  return BROKEN_CONNECTION.has(code);
-}
-
 /** Classifies a network error. The outcome is unknown unless the error proves that nothing was sent. */
 function classify(error: unknown): Failure['kind'] {
-  const { code = '', syscall, message, errors } = (error ?? {}) as NodeJS.ErrnoException & AggregateError;
+  const { code = '', syscall, errors } = (error ?? {}) as NodeJS.ErrnoException & AggregateError;
   if (Array.isArray(errors) && errors.length > 0) {
     // The host has several IP addresses.
     return errors.every((each) => classify(each) === 'unreachable') ? 'unreachable' : 'unknown';
   }
-  if (syscall === 'connect' || syscall === 'getaddrinfo' || code === 'UND_ERR_CONNECT_TIMEOUT') return 'unreachable';
-  // fetch refuses the ports of some other protocols, such as 6000.
-  return TLS_MISMATCH.test(code) || message === 'bad port' ? 'misconfigured' : 'unknown';
+  if (syscall === 'connect' || syscall === 'getaddrinfo') return 'unreachable';
+  return TLS_MISMATCH.test(code) ? 'misconfigured' : 'unknown';
 }

@@ -1,3 +1,5 @@
+import type { SecureContextOptions } from 'node:tls';
+import type { Amount } from './encode.js';
 import type * as wire from './openapi.js';
 
 /** The part of `fetch` that the client uses. The body of the response must be an async iterable of bytes. */
@@ -6,17 +8,28 @@ export type Fetch = (
   init: { method: string; headers: Record<string, string>; body?: string; signal: AbortSignal; redirect: 'manual' },
 ) => Promise<{ status: number; headers: { get(name: string): string | null }; body: unknown }>;
 
+export type TlsOptions = Pick<SecureContextOptions, 'ca' | 'cert' | 'key'>;
+
 export interface ClientOptions {
-  /** Nodes or load balancers of one cluster, as `host:port` or URL. The default is `127.0.0.1:8080`. */
+  /**
+   * Nodes or load balancers of one cluster, as `host:port` or URL, in an array or separated by commas. The default is
+   * the environment variable `QUIPU_SERVER`, or else `127.0.0.1:8080`.
+   */
   servers?: string | readonly string[] | undefined;
   /** The default is `default`. */
   tenant?: string;
+  /** The default is the environment variable `QUIPU_TOKEN`, unless `servers` has an address that its default lacks. */
   token?: string | undefined;
+  /** Enables TLS with these settings. An https URL needs none if a public authority signed its certificate. */
+  tls?: TlsOptions | undefined;
   /** The time limit of a call, including its retries. The default is 30 seconds. */
   timeoutMs?: number | undefined;
   /** The time after which a call tries the next address. The default is 7 seconds. */
   attemptTimeoutMs?: number | undefined;
-  /** Replaces the global `fetch`. It must not retry, because that would hide an attempt that may have been applied. */
+  /**
+   * Replaces the client's own connections, for example in tests. It must not retry, because that would hide an attempt
+   * that may have been applied.
+   */
   fetch?: Fetch | undefined;
 }
 
@@ -49,6 +62,11 @@ export interface ReserveOptions extends WriteOptions {
 export interface SettleOptions extends CallOptions {
   /** The quotas whose real amount differs from that of the call. */
   quotas?: readonly wire.QuotaAmount[] | undefined;
+}
+
+export interface SetQuotaUsageOptions extends WriteOptions {
+  /** Makes the call fail with `precondition-failed` if the usage has another value. */
+  ifUsed?: Amount;
 }
 
 export interface ListOptions extends CallOptions {

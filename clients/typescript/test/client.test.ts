@@ -13,7 +13,6 @@ import {
   newId,
   QuotaExceededError,
 } from 'quipu-client';
-import * as undici from 'undici';
 import { collect, failure, type Node, QUIPU, run, startNode, tempDir, times } from './helpers.js';
 
 let node: Node;
@@ -244,6 +243,29 @@ test('a reservation holds its amount until it is settled', async () => {
   assert.equal((await collect(quipu.quotas()))[0]?.remaining, '9.5');
 });
 
+test("the environment's token goes only to the environment's servers", async (t) => {
+  t.after(() => {
+    delete process.env.QUIPU_SERVER;
+    delete process.env.QUIPU_TOKEN;
+  });
+  Object.assign(process.env, { QUIPU_SERVER: 'a:1, b:1', QUIPU_TOKEN: 'secret' });
+  for (const [options, want] of [
+    [{}, 'a:1 Bearer secret'],
+    [{ token: 'own' }, 'a:1 Bearer own'],
+    [{ token: '' }, 'a:1 undefined'],
+    [{ servers: 'b:1' }, 'b:1 Bearer secret'],
+    [{ servers: ['a:1', 'c:1'] }, 'a:1 undefined'],
+  ] as const) {
+    let got = '';
+    const record: Fetch = async (url, { headers }) => {
+      got = `${new URL(url).host} ${headers.Authorization}`;
+      return Response.json({ timeZone: 'UTC' });
+    };
+    await new Client({ ...options, fetch: record }).withTenant('other').timeZone();
+    assert.equal(got, want);
+  }
+});
+
 test('tokens and a private CA', async (t) => {
   const dir = tempDir();
   const [cert, key, authFile] = [join(dir, 'cert'), join(dir, 'key'), `--auth-file=${join(dir, 'tokens')}`];
@@ -263,11 +285,11 @@ test('tokens and a private CA', async (t) => {
   const program = `new (require('quipu-client').Client)(${JSON.stringify(options)}).add('n', 1)`;
   await run(process.execPath, ['-e', program], { env: { NODE_EXTRA_CA_CERTS: cert } });
 
-  const dispatcher = new undici.Agent({ connect: { ca: readFileSync(cert) } });
-  const trusting: Fetch = (url, init) => undici.fetch(url, { ...init, dispatcher });
-  const quipu = new Client({ ...options, fetch: trusting });
+  const tls = { ca: readFileSync(cert) };
+  const quipu = new Client({ ...options, servers: new URL(secured.url).host, tls });
   assert.equal(await quipu.add('n', 1), '2');
-  await assert.rejects(new Client({ ...options, token: 'x', fetch: trusting }).get('n'), { code: 'unauthenticated' });
+  await assert.rejects(new Client({ ...options, token: 'x', tls }).get('n'), { code: 'unauthenticated' });
+  assert.throws(() => new Client({ servers: secured.url, tls }), /must use https/);
 
   const echo: Fetch = async (_, init) => Response.json(init.headers, { status: 400 });
   const echoed = await failure(NotAppliedError, new Client({ token, fetch: echo }).get('n'));

@@ -227,6 +227,23 @@ test('a call meets at most one of the connections that a gateway has forgotten',
   assert.deepEqual(lost, [...new Set(lost)]);
 });
 
+test('a connection that a gateway has dropped silently costs one attempt', async (t) => {
+  const sockets = new Set<Socket>();
+  let forgotten = new Set<Socket>();
+  let lost = 0;
+  const servers = await serve(t, (request, response) => {
+    sockets.add(request.socket);
+    if (forgotten.has(request.socket)) lost++;
+    else response.end(JSON.stringify({ timeZone: 'UTC' }));
+  });
+  const quipu = new Client({ servers, attemptTimeoutMs: 500, timeoutMs: 120_000 });
+  await Promise.all(times(20, () => quipu.timeZone()));
+  await setImmediate();
+  forgotten = new Set(sockets);
+  for (let i = 0; i < 3; i++) await quipu.timeZone();
+  assert.equal(lost, 1);
+});
+
 for (const [name, write] of Object.entries(writes)) {
   test(`concurrent calls share requests: ${name}`, async () => {
     const { quipu, sizes } = connect();

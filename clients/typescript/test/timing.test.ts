@@ -44,11 +44,11 @@ function connect(t: TestContext, faults: Fetch[], options: ClientOptions = {}) {
 
 test('retries rotate through the addresses and back off until the deadline', async (t) => {
   const faults = times(4, () => [hang, busy]).flat();
-  const { quipu, advance, log } = connect(t, faults, { timeoutMs: 100, attemptTimeoutMs: 20 });
+  const { quipu, advance, log } = connect(t, faults, { timeoutMs: 300, attemptTimeoutMs: 20 });
   const ended = failure(UnknownOutcomeError, quipu.add('n', 1)).then(() => Date.now());
-  await advance(200);
-  assert.equal(log(), 'a@0 b@20 a@25 b@45 a@55 b@75 a@95');
-  assert.equal(await ended, 100);
+  await advance(400);
+  assert.equal(log(), 'a@0 b@20 a@25 b@125 a@225');
+  assert.equal(await ended, 300);
 });
 
 test('a foreign response that ends a call moves the client', async (t) => {
@@ -107,6 +107,49 @@ for (const [name, options, want] of [
     assert.equal(log(), want);
   });
 }
+
+test('an outage spaces out the attempts of its tenant, until one is answered', async (t) => {
+  let down = true;
+  let requests = 0;
+  const fetch: Fetch = async (url) => {
+    requests++;
+    return down && url.includes('/default/') ? new Response('', { status: 503 }) : Response.json({ timeZone: 'UTC' });
+  };
+  const { quipu, advance } = connect(t, [], { fetch });
+  let succeeded = 0;
+  times(400, () => quipu.timeZone().then(() => succeeded++));
+  await advance(150);
+  requests = 0;
+  await advance(2000);
+  assert.equal(requests, 20);
+
+  await quipu.withTenant('other').timeZone();
+  const controller = new AbortController();
+  const unsent = [
+    assert.rejects(quipu.add('n', 1, { timeoutMs: 1 }), { outcome: 'not_applied', message: /waited.*status 503/ }),
+    assert.rejects(quipu.add('n', 1, { signal: controller.signal }), { outcome: 'not_applied', code: 'canceled' }),
+  ];
+  controller.abort();
+  await Promise.all([...unsent, advance(1)]);
+
+  down = false;
+  await advance(100);
+  assert.equal(succeeded, 400);
+});
+
+test('attempts in flight are bounded, and turns go to the oldest and the newest call', async (t) => {
+  const names: string[] = [];
+  const fetch: Fetch = async (url, init) => {
+    names.push(JSON.parse(init.body ?? '')[0].name);
+    await new Promise((resolve) => setTimeout(resolve, 10));
+    return ok(url, init);
+  };
+  const { quipu, advance } = connect(t, [], { fetch, attemptTimeoutMs: 15 });
+  const calls = times(1004, (i) => quipu.get(String(i)));
+  assert.equal(names.length, 1000);
+  await Promise.all([...calls, advance(30)]);
+  assert.deepEqual(names.slice(1000), ['1000', '1003', '1001', '1002']);
+});
 
 /** Returns a client whose requests take 10 ms, and the number of calls in each. */
 function connectWithLatency(t: TestContext) {
