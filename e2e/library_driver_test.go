@@ -245,7 +245,11 @@ func callGoLibrary(ctx context.Context, c *quipuclient.Client, call driverCall) 
 		return quipuclient.Op{Kind: quipuclient.KindAdd, Name: p.Name, Value: parse(p.Amount), ID: p.ID}
 	})
 	events := mapSlice(call.Parts, func(p driverPart) quipu.Event {
-		return quipu.Event{Name: p.Name, Value: new(parse(p.Amount)), Subject: p.Subject, ID: p.ID}
+		event := quipu.Event{Name: p.Name, Value: new(parse(p.Amount)), ID: p.ID}
+		if p.Subject != "" {
+			event.Subject = &p.Subject
+		}
+		return event
 	})
 	quotas := []quipu.Quota{quota}
 	for _, p := range call.Parts {
@@ -279,6 +283,25 @@ func callGoLibrary(ctx context.Context, c *quipuclient.Client, call driverCall) 
 	case "events":
 		_, err := c.SendEvents(ctx, events...)
 		return nil, err
+	case "eventWithEmptySubject":
+		_, err := c.SendEvents(ctx, quipu.Event{Name: call.Name, Subject: new("")})
+		return nil, err
+	case "timeZone":
+		calendar, err := c.TimeZone(ctx)
+		return one(calendar.TimeZone, err)
+	case "setTimeZone":
+		calendar, err := c.SetTimeZone(ctx, call.Name)
+		return one(calendar.TimeZone, err)
+	case "close":
+		_, err := c.CloseUsage(ctx, call.Name)
+		return nil, err
+	case "erase":
+		return nil, c.EraseSubject(ctx, call.Name)
+	case "setUsed":
+		status, err := c.SetQuotaUsage(ctx, call.Name, "total", amount, nil, options...)
+		return one(status.Used, err)
+	case "deleteQuota":
+		return one(c.DeleteQuota(ctx, call.Name, "total", options...))
 	case "usageWithMissingModel":
 		_, err := c.Usage(ctx, quipuclient.UsageQuery{Name: call.Name, Labels: map[string][]string{"model": nil}})
 		return nil, err

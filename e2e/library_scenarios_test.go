@@ -61,6 +61,10 @@ func TestLibraryScenarios(t *testing.T) {
 	s.run(t, "impatient caller", s.impatientCaller)
 	s.run(t, "forgotten connections", s.forgottenConnections)
 	s.run(t, "missing filter", s.missingFilter)
+	s.run(t, "empty subject", s.emptySubject)
+	s.run(t, "invoice", s.invoice)
+	s.run(t, "quota corrections", s.quotaCorrections)
+	s.run(t, "backlog", s.backlog)
 	s.runWrites(t, "overload", s.overload)
 	s.runWrites(t, "supplied IDs", s.suppliedIDs)
 	s.runWrites(t, "token and TLS", s.tokenAndTLS)
@@ -352,6 +356,62 @@ func (s *libraryScenarios) missingFilter(c caller) {
 	c.apply(c.newWrite("events", "tokens", "1"))
 	failure := c.expect(driverCall{Method: "usageWithMissingModel", Name: "tokens"}, "not applied: invalid")
 	checkContains(c.t, failure.Message, "model")
+}
+
+// emptySubject checks that an event whose customer was not found is not billed to nobody.
+func (s *libraryScenarios) emptySubject(c caller) {
+	failure := c.expect(driverCall{Method: "eventWithEmptySubject", Name: "tokens"}, "not applied: invalid")
+	checkContains(c.t, failure.Message, "subject")
+	c.expectCount("add", "tokens", 0)
+}
+
+// invoice does the steps around an invoice, and loses the first response to each write.
+func (s *libraryScenarios) invoice(direct caller) {
+	c, proxy := direct.behindProxy()
+	c.expectValues(driverCall{Method: "timeZone"}, "UTC")
+	c.apply(driverCall{Method: "setTimeZone", Name: "Asia/Tokyo"})
+	c.expect(driverCall{Method: "setTimeZone", Name: "Europe/Berlin"}, "not applied: precondition-failed")
+	c.expectValues(driverCall{Method: "timeZone"}, "Asia/Tokyo")
+	for _, subject := range []string{"ann", "a/b?"} {
+		c.apply(driverCall{Method: "events", Parts: []driverPart{{Name: "tokens", Amount: "1", Subject: subject}}})
+	}
+
+	for _, write := range []driverCall{
+		{Method: "setTimeZone", Name: "Asia/Tokyo"},
+		{Method: "close", Name: "2026-03-01"},
+		{Method: "erase", Name: "a/b?"},
+	} {
+		proxy.inject(lostResponse, nodeRefusal)
+		c.expect(write, "unknown")
+		proxy.inject(lostRequest, lostResponse)
+		c.apply(write)
+		proxy.finish()
+	}
+	c.expect(driverCall{Method: "close", Name: "2026-02-01"}, "not applied: precondition-failed")
+	c.expect(driverCall{Method: "erase"}, "not applied: invalid")
+	c.expectValues(driverCall{Method: "subjects", Name: "tokens"}, "ann")
+}
+
+// quotaCorrections checks that the retry of a correction does not undo what was consumed in between.
+func (s *libraryScenarios) quotaCorrections(direct caller) {
+	c, proxy := direct.behindProxy()
+	other, consume := s.withNextLibrary(direct), c.newWrite("consume", "plan", "1")
+	c.apply(consume)
+	for _, step := range []struct {
+		correction driverCall
+		used       string
+	}{
+		{driverCall{Method: "setUsed", Name: "plan", Amount: "0.5"}, "1.5"},
+		{driverCall{Method: "deleteQuota", Name: "plan", ID: `"job"`}, "1"},
+	} {
+		proxy.inject(lostResponse, nodeRefusal)
+		failure := c.expect(step.correction, "unknown")
+		c.apply(consume)
+		other.apply(step.correction.withIDsOf(failure))
+		c.expectCount("consume", "plan", step.used)
+	}
+	c.expectValues(driverCall{Method: "deleteQuota", Name: "plan"}, "true")
+	c.expectValues(driverCall{Method: "deleteQuota", Name: "plan"}, "false")
 }
 
 // badCall checks that a malformed call does not affect concurrent calls, even in the same request.

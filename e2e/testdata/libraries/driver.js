@@ -42,6 +42,22 @@ async function run(client, { method, name, amount, item, limit, id, ttlMs, parts
       await client.sendEvents(events, { signal });
       return [];
     }
+    case 'eventWithEmptySubject':
+      return client.sendEvents([{ name, subject: '' }]);
+    case 'timeZone':
+      return [(await client.timeZone()).timeZone];
+    case 'setTimeZone':
+      return [(await client.setTimeZone(name)).timeZone];
+    case 'close':
+      await client.closeUsage(name);
+      return [];
+    case 'erase':
+      await client.eraseSubject(name);
+      return [];
+    case 'setUsed':
+      return [(await client.setQuotaUsage(name, 'total', amount, { id })).used];
+    case 'deleteQuota':
+      return [await client.deleteQuota(name, 'total', { id })];
     case 'usageWithMissingModel':
       return (await client.usage(name, { labels: { model: undefined } })).rows;
     case 'usage':

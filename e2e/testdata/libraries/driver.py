@@ -8,14 +8,14 @@ import ssl
 import sys
 from collections.abc import AsyncIterator, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from datetime import timedelta
+from datetime import date, timedelta
 from decimal import Decimal
 from types import SimpleNamespace
 
 import quipu_client as quipu
 
 IS_ASYNC = sys.argv[1] == "async"
-threads = ThreadPoolExecutor(max_workers=128)
+threads = ThreadPoolExecutor(max_workers=512)
 
 
 @functools.cache
@@ -70,6 +70,22 @@ async def run(client, call):
         case "events":
             await invoke(client.send_events, map(new_event, call.parts))
             return []
+        case "eventWithEmptySubject":
+            return await invoke(client.send_events, [quipu.Event(call.name, subject="")])
+        case "timeZone":
+            return [(await invoke(client.time_zone)).time_zone]
+        case "setTimeZone":
+            return [(await invoke(client.set_time_zone, call.name)).time_zone]
+        case "close":
+            await invoke(client.close_usage, date.fromisoformat(call.name))
+            return []
+        case "erase":
+            await invoke(client.erase_subject, call.name)
+            return []
+        case "setUsed":
+            return [(await invoke(client.set_quota_usage, call.name, "total", amount, id=id)).used]
+        case "deleteQuota":
+            return [json.dumps(await invoke(client.delete_quota, call.name, "total", id=id))]
         case "usageWithMissingModel":
             return (await invoke(client.usage, call.name, labels={"model": None})).rows
         case "usage":
