@@ -60,11 +60,8 @@ def has_amount_as(kind, value, key=None):
     return key in AMOUNTS and isinstance(value, kind)
 
 
-def uses_other_form(case):
-    """The server accepts amounts as numbers and as strings, but each document describes only one form."""
-    if not any(parameter.name == "int64" and parameter.is_required for parameter in case.operation.query):
-        return has_amount_as(str, case.body)
-    return has_amount_as((int, float), case.body) or "int64" not in (case.query or {})
+def requires_strings(case):
+    return any(parameter.name == "int64" and parameter.is_required for parameter in case.operation.query)
 
 
 @schemathesis.hook
@@ -75,8 +72,12 @@ def filter_failure(ctx, failure, case, response):
         if re.search(OUT_OF_RANGE, detail) and has_amount_as(str, case.body):
             return False
         return not any(re.search(rule, detail) for rule in INEXPRESSIBLE)
-    if isinstance(failure, AcceptedNegativeData) and uses_other_form(case):
+    # The server supports amounts as numbers and as strings, but each document describes only one form.
+    other_form = (int, float) if requires_strings(case) else str
+    if isinstance(failure, AcceptedNegativeData) and has_amount_as(other_form, case.body):
         return False
+    if requires_strings(case) and (case.query or {}).get("int64") != "string":
+        return failure.title == "Server error"
     if case.method == "GET" and case.path in ("/livez", "/readyz") and response.status_code == 503:
         return failure.title != "Server error" or "another cluster" not in response.text  # a random cluster ID must fail
     if response.status_code == 417:

@@ -155,7 +155,8 @@ func (r *route) declareStrings(registry huma.Registry, op *huma.Operation) {
 		toStrings(registry, schemaOf(registry, r.request), huma.TypeNumber)
 	}
 	// OTLP has its own encoding, and a token has no numbers.
-	if !r.isV1() || r.mediaType != "" || r.path == otlpPath || r.id == "getToken" {
+	hasCounts := r.isV1() || r.id == "countTenantItems"
+	if !hasCounts || r.mediaType != "" || r.path == otlpPath || r.id == "getToken" {
 		return
 	}
 	param := int64Param.describe()

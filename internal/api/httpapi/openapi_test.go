@@ -387,7 +387,7 @@ func TestDocumentsHaveOneFormOfNumbers(t *testing.T) {
 		}
 		requiresInt64 := func(p parameter) bool { return p.Name == "int64" && p.Required }
 		for path, want := range map[string]bool{
-			tenantPath + "/usage": i == 1, tenantPath + "/metrics": false, "/health": false,
+			tenantPath + "/usage": i == 1, "/items/{tenant}/count": i == 1, tenantPath + "/metrics": false, "/health": false,
 		} {
 			if got := slices.ContainsFunc(doc.Paths[path].Get.Parameters, requiresInt64); got != want {
 				t.Errorf("%s: %s requires int64: got %t, want %t", target, path, got, want)
