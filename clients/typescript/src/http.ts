@@ -41,6 +41,8 @@ export function newFetch(tls: TlsOptions = {}): Fetch {
       });
       request.once('socket', (socket) => {
         if (!socket.connecting) return;
+        // A gateway can answer and close while the body is still being sent. Node.js 20 would then crash the process.
+        socket.on('error', () => {});
         const timedOut = () => request.destroy(Object.assign(new Error('connect timed out'), { syscall: 'connect' }));
         const timer = setTimeout(timedOut, CONNECT_TIMEOUT_MS);
         for (const event of ['connect', 'close']) socket.once(event, () => clearTimeout(timer));
