@@ -11,7 +11,7 @@ import pytest
 
 from quipu_client import AsyncClient, QuipuError, UnavailableError
 from quipu_client._aiohttp import AsyncioTransport
-from quipu_client._gate import MAX_CLIENT_ATTEMPTS, MAX_TENANT_ATTEMPTS
+from quipu_client._gate import MAX_CLIENT_ATTEMPTS, MAX_TENANT_ATTEMPTS, Gate
 from quipu_client._transport import Attempt, Response
 
 
@@ -131,6 +131,12 @@ def test_stalled_tenant_does_not_starve_another(loop: asyncio.AbstractEventLoop)
         await cluster.client.with_tenant("other").add("c", timeout=0.01)
 
     cluster.run(loop, test())
+
+
+def test_interrupted_call_does_not_keep_its_turn(loop: asyncio.AbstractEventLoop) -> None:
+    gate = Gate(capacity=1, servers=1)
+    for _ in range(2):
+        assert loop.run_until_complete(gate.enter(AsyncioTransport().new_waiter(), deadline=1, is_retry=False))
 
 
 def test_lasting_overload(loop: asyncio.AbstractEventLoop) -> None:

@@ -32,7 +32,8 @@ class Gate:
         self._capacity = capacity
         self._servers = servers
         self._lock = threading.RLock()  # a signal handler may make a call too
-        self._in_flight: set[Waiter] = set()
+        # An exception from a signal handler can skip the call of leave. The turn then ends with its waiter.
+        self._in_flight: weakref.WeakSet[Waiter] = weakref.WeakSet()
         self._waiting: OrderedDict[Waiter, None] = OrderedDict()  # the oldest call is first
         self._newest_next = False
         self._failed: set[int] = set()  # the servers that have failed since the last final answer
