@@ -149,6 +149,7 @@ func TestLastPoint(t *testing.T) {
 		}}
 	}
 	counter := testPoint{resource: web, delta: true}
+	cron := testPoint{resource: attrs{"service.name": "cron"}, delta: true}
 	scraped := testPoint{resource: web, delta: true, edit: fromCollector}
 	polled := testPoint{resource: web, delta: true, withoutSDK: true}
 	polled.edit = func(sm pmetric.ScopeMetrics, _ pmetric.Metric) { sm.Scope().SetName("otelcol/kubeletstatsreceiver") }
@@ -166,7 +167,7 @@ func TestLastPoint(t *testing.T) {
 		"the gauge of a Collector":   {gauge(fromCollector), minute(-59)},
 		"a scraped counter":          {scraped.at(minute(-2), 1), minute(-2)},
 		"a polled counter":           {polled.at(minute(-2), 1), minute(-59)},
-		"a service without requests": {testPoint{resource: attrs{"service.name": "cron"}, delta: true}.at(epoch, 1), minute(-59)},
+		"a service without requests": {cron.at(epoch, 1), minute(-59)},
 	} {
 		t.Run(name, func(t *testing.T) {
 			f := newFixture(t, defaults)

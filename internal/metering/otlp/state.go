@@ -83,7 +83,7 @@ func unpack(name, data string) (state, error) {
 	}
 	if !ok || data != "" {
 		// Taking it for 0 would count the stream's whole value again.
-		message := fmt.Sprintf("the stored state %q cannot be decoded; restart its sender with a new service.instance.id", name)
+		message := fmt.Sprintf("cannot decode the stored state %q; restart its sender with a new service.instance.id", name)
 		return state{}, &quipu.Error{Code: quipu.CodeWrongKind, Message: message}
 	}
 	return s, nil
