@@ -14,7 +14,7 @@ import (
 )
 
 // rollbackDetector reports if a shard's head lacks a record that this process has written, or has
-// seen in an earlier head. It is safe for concurrent use.
+// seen in an earlier serial read. It is safe for concurrent use.
 //
 // A running shard notices lost writes by itself. However, a database usually loses writes in a
 // crash or a restore, and the shard stops during that outage. Every node reads every head from time
@@ -54,11 +54,14 @@ func (d *rollbackDetector) Update(ctx context.Context, index int, fence table.Fe
 func (d *rollbackDetector) ReadHead(ctx context.Context, index int) (table.Head, error) {
 	want := d.position()
 	head, err := d.Table.ReadHead(ctx, index)
-	if err == nil && !d.observe(head.State, want) {
-		// An earlier read may have seen a CAS that was still in progress. Only a serial read is sure to see it too.
+	if err != nil {
+		return head, err
+	}
+	if t, end, stateErr := ring.Timeline(head.State); stateErr == nil && want.missingFrom(t, end) {
+		// A plain read proves nothing. It can miss a record, or show one that is not durable yet.
 		return d.ReadHeadSerial(ctx, index)
 	}
-	return head, err
+	return head, nil
 }
 
 func (d *rollbackDetector) ReadHeadSerial(ctx context.Context, index int) (table.Head, error) {

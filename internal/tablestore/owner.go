@@ -143,6 +143,9 @@ func (o *owner) reconcile(ctx context.Context, invitation uint64) {
 	v := o.store.members.view()
 	// Each round checks one head that seems settled, in case a node acquired it and died before it wrote a claim.
 	audit := v.round%uint64(len(v.preferred)) == uint64(o.index)
+	if audit && o.running.Load() == nil {
+		o.watchForRollback(ctx)
+	}
 	if (invitation != noInvitation || audit || !o.isSettled(v)) && o.route.refresh(ctx) != nil {
 		return
 	}
@@ -154,6 +157,13 @@ func (o *owner) reconcile(ctx context.Context, invitation uint64) {
 	} else {
 		o.acquireIfDue(ctx, v, invitation)
 	}
+}
+
+// watchForRollback shows the rollback detector the durable head of a shard that another node runs.
+func (o *owner) watchForRollback(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, headTimeout)
+	defer cancel()
+	_, _ = o.table.ReadHeadSerial(ctx, o.index) // the next audit tries again
 }
 
 // claims reports whether the member runs the shard. It may be nil.

@@ -16,6 +16,7 @@ import (
 	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/ledger"
 	"github.com/quipudb/quipu/internal/store"
+	"github.com/quipudb/quipu/internal/tablestore/ring"
 	"github.com/quipudb/quipu/internal/tablestore/rpc"
 	"github.com/quipudb/quipu/internal/tablestore/table"
 	"github.com/quipudb/quipu/internal/tablestore/table/tabletest"
@@ -493,6 +494,30 @@ func TestLostWritesOfAnotherOwner(t *testing.T) {
 			}
 			n.wantCount((shard+1)%testShards, adds)
 		}
+	})
+}
+
+// TestFailoverLosesUnacknowledgedCommit shows every node a head that the database then loses. No shard may stop.
+func TestFailoverLosesUnacknowledgedCommit(t *testing.T) {
+	runCluster(t, func(c *cluster) {
+		a, b := c.start("a"), c.start("b")
+		time.Sleep(2 * settleTime)
+		shard := a.owned()[0]
+		a.wantAdd(shard, 1)
+
+		// Another database produces the state of a longer ring.
+		other := tabletest.NewMemory(table.Layout{Shards: 1}).Connect(nil)
+		longer := must(ring.Acquire(c.Context(), other, 0, 0, nil))
+		for range 100 {
+			must(0, longer.Append(c.Context(), []byte("record")))
+		}
+		head := must(c.db.Connect(nil).ReadHead(c.Context(), shard))
+		head.State = must(other.ReadHead(c.Context(), 0)).State
+		c.db.ShowUnreplicated(shard, head)
+		time.Sleep(2 * settleTime)
+		c.db.FailOver()
+		time.Sleep(2 * settleTime)
+		b.wantAdd(shard, 2)
 	})
 }
 

@@ -50,7 +50,8 @@ func (l Layout) Match(stored Layout) error {
 	return nil
 }
 
-// CheckSchemaVersion returns a Finding if the stored version is not the supported one. kind is "keyspace" or "table".
+// CheckSchemaVersion returns a Finding if the stored version is not the supported one. kind is
+// "schema", "keyspace" or "table".
 func CheckSchemaVersion(kind, name string, stored, supported int) error {
 	problem := fmt.Sprintf("%s %s has schema version %d, but this version of Quipu supports %d",
 		kind, name, stored, supported)

@@ -48,10 +48,11 @@ const (
 // Heads stores the head and the ring of each shard. Initialization creates every head with the zero Head.
 type Heads interface {
 	// ReadHead returns a head that reflects every CAS that was reported as applied before the call.
+	// It may also reflect a CAS with an unknown outcome, which the database can still lose, as in a failover.
 	ReadHead(ctx context.Context, shard int) (Head, error)
 
 	// ReadHeadSerial is like ReadHead, but is linearizable with all CAS operations, including those whose
-	// outcome is unknown. It may cost as much as a CAS.
+	// outcome is unknown. Its result is durable. It may cost as much as a CAS.
 	ReadHeadSerial(ctx context.Context, shard int) (Head, error)
 
 	// ReadSlots returns the contents of the slots with indexes in [from, to). A slot that was never written is

@@ -25,24 +25,26 @@ type Memory struct {
 
 	layout table.Layout
 
-	mu         sync.Mutex
-	heads      []table.Head
-	rings      []map[int][]byte
-	blobs      map[table.BlobID][]byte
-	deleted    map[table.BlobID]bool
-	heartbeats map[string]table.Heartbeat // by heartbeatKey
+	mu           sync.Mutex
+	heads        []table.Head
+	unreplicated map[int]table.Head // see ShowUnreplicated
+	rings        []map[int][]byte
+	blobs        map[table.BlobID][]byte
+	deleted      map[table.BlobID]bool
+	heartbeats   map[string]table.Heartbeat // by heartbeatKey
 }
 
 // NewMemory returns an initialized, empty database. Zero fields of the layout get their defaults.
 func NewMemory(layout table.Layout) *Memory {
 	layout.Shards = cmp.Or(layout.Shards, table.DefaultShards)
 	m := &Memory{
-		Clock:      time.Now,
-		layout:     layout,
-		heads:      make([]table.Head, layout.Shards),
-		blobs:      make(map[table.BlobID][]byte),
-		deleted:    make(map[table.BlobID]bool),
-		heartbeats: make(map[string]table.Heartbeat),
+		Clock:        time.Now,
+		layout:       layout,
+		heads:        make([]table.Head, layout.Shards),
+		unreplicated: make(map[int]table.Head),
+		blobs:        make(map[table.BlobID][]byte),
+		deleted:      make(map[table.BlobID]bool),
+		heartbeats:   make(map[string]table.Heartbeat),
 	}
 	for range layout.Shards {
 		m.rings = append(m.rings, make(map[int][]byte))
@@ -114,6 +116,20 @@ func (m *Memory) SetHead(shard int, head table.Head) {
 	m.heads[shard] = head
 }
 
+// ShowUnreplicated makes ReadHead return a head that is not durable, until FailOver.
+func (m *Memory) ShowUnreplicated(shard int, head table.Head) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.unreplicated[shard] = head
+}
+
+// FailOver loses the heads of ShowUnreplicated.
+func (m *Memory) FailOver() {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	clear(m.unreplicated)
+}
+
 // connection implements table.Table. Each method copies its arguments first, because the interceptor may
 // execute the call after the method has returned.
 type connection struct {
@@ -175,7 +191,10 @@ func (c *connection) ReadHeadSerial(ctx context.Context, shard int) (table.Head,
 
 func (c *connection) readHead(ctx context.Context, method string, shard int) (table.Head, error) {
 	return run(ctx, c, Call{Method: method, Shard: shard}, func() table.Head {
-		head := c.db.heads[shard]
+		head, ok := c.db.unreplicated[shard]
+		if !ok || method == "ReadHeadSerial" {
+			head = c.db.heads[shard]
+		}
 		head.Owner, head.State = bytes.Clone(head.Owner), bytes.Clone(head.State)
 		return head
 	})
