@@ -22,6 +22,7 @@ require nginx nginx
 nginx_has_stream || install_packages libnginx-mod-stream
 require logrotate logrotate
 require promtool prometheus
+require pgbouncer pgbouncer
 require node nodejs
 require npm npm
 require javac default-jdk-headless
@@ -32,7 +33,7 @@ require dpkg-source dpkg-dev # unpacks the Redis source
 /usr/bin/python3 -c 'import ensurepip' 2>/dev/null || install_packages python3-venv
 
 # Install the servers now, so that concurrent tests do not each download them.
-for server in etcd zookeeper cassandra otelcol; do
+for server in etcd zookeeper cassandra postgres otelcol; do
 	"$(dirname "$0")/$server.sh" install >/dev/null
 done
 for tool in helm rclone; do

@@ -20,7 +20,7 @@ install_packages() {
 	local package
 	for package in "$@"; do
 		case $package in
-		haproxy | nginx | prometheus | redis-server) service "$package" stop >/dev/null 2>&1 || true ;;
+		haproxy | nginx | pgbouncer | postgresql | prometheus | redis-server) service "$package" stop >/dev/null 2>&1 || true ;;
 		esac
 	done
 }

@@ -15,7 +15,7 @@
 #   healthy N         succeeds if member N is serving
 #   port_names        an array that names each port of a member, starting with client
 #
-# It may also define start_timeout (seconds), display_name and the function address.
+# It may also define start_timeout (seconds), stop_signal, display_name and the function address.
 #
 # Those functions can use the helpers below and these variables:
 #
@@ -142,13 +142,13 @@ start() {
 	(IFS=, && echo "${endpoints[*]}") | tee "$dir/endpoints"
 }
 
-# stop DIR sends SIGTERM to all members, and SIGKILL to any that still runs after 10 seconds.
+# stop DIR sends stop_signal or SIGTERM to all members, and SIGKILL to any that still runs after 10 seconds.
 stop() {
 	local home
 	[ -d "$1" ] || return 0
 	dir=$(cd "$1" && pwd)
 	for home in "$dir"/[0-9]*; do
-		running "$home" && kill "$(cat "$home/pid")"
+		running "$home" && kill -"${stop_signal:-TERM}" "$(cat "$home/pid")"
 	done
 	for home in "$dir"/[0-9]*; do
 		local tries=100

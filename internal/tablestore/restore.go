@@ -35,7 +35,7 @@ var (
 	errRestoring = errors.New("a restore of this store is running or was interrupted; " +
 		"wait for it, or run quipu restore again")
 	errNotEmpty = errors.New("the store is not empty: a node has used it, or a restore has completed; " +
-		"create another keyspace or table with quipu store init, and restore before starting any node")
+		"create another schema, keyspace or table with quipu store init, and restore before starting any node")
 	errRestoreUnknown = errors.New("the outcome of the restore is unknown")
 )
 
@@ -87,7 +87,7 @@ func Restore(
 	})
 	if err != nil {
 		if errors.Is(err, lsm.ErrCorrupt) {
-			return backup.Info, fmt.Errorf("%w; repair the database, and restore into another keyspace or table", err)
+			return backup.Info, fmt.Errorf("%w; repair the database, and restore into another schema, keyspace or table", err)
 		}
 		return backup.Info, fmt.Errorf("%w; the restore is incomplete, and it is safe to run quipu restore again", err)
 	}

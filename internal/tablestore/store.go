@@ -1,4 +1,4 @@
-// Package tablestore implements the table store, which keeps its data in Cassandra or Bigtable.
+// Package tablestore implements the table store, which keeps its data in PostgreSQL, Cassandra or Bigtable.
 //
 // Tenants are hashed onto a fixed number of shards. One node owns a shard at a time and runs its ledger (package
 // shard). This package decides which node that is, and lets every node serve every tenant:

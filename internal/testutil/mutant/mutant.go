@@ -125,12 +125,13 @@ func (m *Mutant) Compile(t *testing.T, tags ...string) (binary string) {
 
 var failurePattern = regexp.MustCompile(`(?m)^--- FAIL: (\w+)`)
 
-// RunTests runs the untagged tests of the package under test once for each mutant, and fails unless one of
-// them reports a failure. It prints a Markdown table row with the first test that caught each mutant.
-func RunTests(t *testing.T) {
+// RunTests runs the tests of the package under test, with the given build tags, once for each mutant. It fails
+// unless one of them reports a failure. It prints a Markdown table row with the first test that caught each mutant.
+func RunTests(t *testing.T, tags ...string) {
 	for _, m := range Load(t) {
 		t.Run(m.Name, func(t *testing.T) {
-			cmd := exec.Command(m.Compile(t), "-test.short", "-test.failfast", "-test.skip=TestMutants", "-test.timeout=5m")
+			cmd := exec.Command(m.Compile(t, tags...), "-test.short", "-test.failfast",
+				"-test.skip=TestMutants", "-test.timeout=5m")
 			out, err := cmd.CombinedOutput()
 			failed := failurePattern.FindSubmatch(out)
 			if failed == nil {

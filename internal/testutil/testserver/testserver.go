@@ -1,4 +1,4 @@
-// Package testserver runs Cassandra, etcd and ZooKeeper for integration tests. Tests that start a
+// Package testserver runs Cassandra, PostgreSQL, etcd and ZooKeeper for integration tests. Tests that start a
 // server belong in files with the build tag integration. They fail if the server cannot start.
 //
 // Each server is installed and run by scripts/NAME.sh. This package uses two of its commands:

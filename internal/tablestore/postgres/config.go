@@ -1,0 +1,82 @@
+package postgres
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"io/fs"
+	"regexp"
+	"strings"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgconn"
+	"github.com/jackc/pgx/v5/pgxpool"
+)
+
+// Config selects a schema of a PostgreSQL database.
+type Config struct {
+	// URL is a connection string of libpq, either a URL or keyword/value pairs. It may list several hosts, of which
+	// the driver uses the one that accepts writes. No error contains its password.
+	URL string
+	// Schema holds Quipu's tables. It consists of lower-case letters, digits and underscores.
+	Schema string
+	// Timeout limits a statement, and an attempt to connect to one host. A large statement gets more time.
+	Timeout time.Duration
+	// AcceptCopy makes Init adopt a schema that was copied or renamed. See [table.CheckLocation].
+	AcceptCopy bool
+
+	dial pgconn.DialFunc // replaces the default in tests
+}
+
+var (
+	schemaPattern = regexp.MustCompile(`^[a-z_][a-z0-9_]{0,62}$`)
+	// lateAtSign matches a URL whose password has a slash or a similar character. The rest of that password would
+	// become the name of the database or a parameter, and appear in errors.
+	lateAtSign = regexp.MustCompile(`^postgres(ql)?://[^/?#]*[/?#].*@|^postgres(ql)?://.*@.*@`)
+)
+
+// Location validates c, and returns the names of its database and schema, as in "app/quipu".
+func (c Config) Location() (string, error) {
+	parsed, err := c.parse()
+	if err != nil {
+		return "", err
+	}
+	return cmp.Or(parsed.ConnConfig.Database, parsed.ConnConfig.User) + "/" + c.Schema, nil
+}
+
+// parse returns the settings of a pool. They keep no state in a session, so that they suit PgBouncer's transaction mode.
+func (c Config) parse() (*pgxpool.Config, error) {
+	switch {
+	case !schemaPattern.MatchString(c.Schema):
+		return nil, fmt.Errorf("the schema must be 1 to 63 lower-case letters, digits or underscores, got %q", c.Schema)
+	case c.Timeout <= 0:
+		return nil, fmt.Errorf("the timeout must be positive, got %v", c.Timeout)
+	case lateAtSign.MatchString(c.URL):
+		return nil, errors.New("the connection string is ambiguous: percent-encode any @, /, ? or # in its values")
+	}
+	parsed, err := pgxpool.ParseConfig(c.URL)
+	if fileErr, ok := errors.AsType[*fs.PathError](err); ok {
+		return nil, fmt.Errorf("the connection string names a file that cannot be read: %w", fileErr)
+	} else if err != nil { // pgx cannot find the password in a malformed string, so its error may contain it
+		return nil, errors.New("the connection string is invalid: " +
+			"use the form postgres://USER:PASSWORD@HOST1:5432,HOST2:5432/DATABASE?sslmode=verify-full")
+	}
+
+	conn := parsed.ConnConfig
+	conn.DefaultQueryExecMode = pgx.QueryExecModeCacheDescribe // uses no prepared statements
+	conn.ValidateConnect = pgconn.ValidateConnectTargetSessionAttrsReadWrite
+	conn.ConnectTimeout = cmp.Or(conn.ConnectTimeout, c.Timeout)
+	conn.RuntimeParams["application_name"] = cmp.Or(conn.RuntimeParams["application_name"], "quipu")
+	conn.OnNotice = recordWarning
+	if c.dial != nil {
+		conn.DialFunc = c.dial
+	}
+	parsed.PingTimeout = c.Timeout
+	return parsed, nil
+}
+
+// qualify replaces "$schema" in a statement with the quoted name of the schema.
+func (c Config) qualify(statement string) string {
+	return strings.ReplaceAll(statement, "$schema", pgx.Identifier{c.Schema}.Sanitize())
+}

@@ -1,0 +1,206 @@
+package postgres
+
+import (
+	"context"
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgconn"
+	"github.com/jackc/pgx/v5/pgxpool"
+
+	"github.com/quipudb/quipu/internal/tablestore/table"
+)
+
+// pool is a fixed number of connections, on which each statement runs as its own transaction.
+type pool struct {
+	conns *pgxpool.Pool
+	cfg   Config
+}
+
+// newPools returns a pool of each size. They connect on demand.
+func newPools(cfg Config, sizes ...int32) (pools []*pool, err error) {
+	parsed, err := cfg.parse()
+	if err != nil {
+		return nil, err
+	}
+	for _, size := range sizes {
+		settings := parsed.Copy()
+		settings.MaxConns, settings.MinConns, settings.MinIdleConns = size, 0, 0
+		conns, err := pgxpool.NewWithConfig(context.Background(), settings)
+		if err != nil {
+			closePools(pools...)
+			return nil, err
+		}
+		pools = append(pools, &pool{conns, cfg})
+	}
+	return pools, nil
+}
+
+// prelude starts each transaction. It overrides the role's and the database's settings for that transaction only:
+//
+//   - The commit waits for the disk, and for the disk of a synchronous standby. remote_apply does that too.
+//   - Warnings reach the client; see recordWarning.
+//   - A backend whose client has died does not wait for a lock forever, which would use up max_connections.
+const prelude = `select pg_is_in_recovery(),
+	set_config('synchronous_commit',
+		case current_setting('synchronous_commit') when 'remote_apply' then 'remote_apply' else 'on' end, true),
+	set_config('client_min_messages', 'warning', true),
+	set_config('lock_timeout', $1, true)`
+
+// errInRecovery means that a connection leads to a standby, as it can through a proxy after a failover.
+// A standby's old head would confirm the fence of a former owner, and its missing blob would stop a shard.
+var errInRecovery = errors.New("the server is a standby")
+
+// statement is one SQL statement, in which "$schema" stands for the schema.
+type statement struct {
+	sql  string
+	args []any
+	// bytes is roughly how much the statement sends or receives.
+	bytes int
+	// If scan is not nil, each row of the result is read into it, and then passed to onRow, unless that is nil.
+	scan  []any
+	onRow func()
+}
+
+// minBytesPerSecond is the throughput that the timeout of a large statement allows for.
+const minBytesPerSecond = 1 << 20
+
+// run runs s in one round trip, and returns the number of rows that it selected or changed.
+func (p *pool) run(ctx context.Context, s statement) (rows int64, err error) {
+	conn, err := p.conns.Acquire(ctx)
+	if err != nil {
+		return 0, classify(err)
+	}
+	timeout := p.cfg.Timeout + time.Duration(s.bytes)*time.Second/minBytesPerSecond
+	limited, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+
+	var batch pgx.Batch
+	queuePrelude(&batch, timeout)
+	batch.Queue(p.cfg.qualify(s.sql), s.args...).Query(func(result pgx.Rows) error {
+		tag, err := pgx.ForEachRow(result, s.scan, func() error {
+			if s.onRow != nil {
+				s.onRow()
+			}
+			return nil
+		})
+		rows = tag.RowsAffected()
+		return err
+	})
+	err = withoutWarning(conn.Conn(), func() error { return conn.SendBatch(limited, &batch).Close() })
+
+	if ctx.Err() == nil && (conn.Conn().IsClosed() || errors.Is(err, errInRecovery) || hasCode(err, codeReadOnly)) {
+		p.conns.Reset() // the other connections probably lead to the same server, and new ones may find a better one
+	}
+	release(conn)
+	if ctx.Err() == nil && errors.Is(err, context.DeadlineExceeded) {
+		err = fmt.Errorf("no answer in %v; the server may be waiting for its synchronous standby: %w",
+			timeout.Round(time.Millisecond), err)
+	}
+	return rows, classify(err)
+}
+
+func queuePrelude(batch *pgx.Batch, timeout time.Duration) {
+	batch.Queue(prelude, strconv.FormatInt(timeout.Milliseconds(), 10)).QueryRow(func(row pgx.Row) error {
+		var inRecovery bool
+		err := row.Scan(&inRecovery, nil, nil, nil)
+		if inRecovery {
+			return errInRecovery
+		}
+		return err
+	})
+}
+
+// cleanupWait is how long the driver waits for the server to end an abandoned connection.
+const cleanupWait = time.Second
+
+// release returns conn to its pool.
+//
+// When a statement is abandoned, pgx asks the server to cancel it. The connection counts against the pool until then,
+// so that retries do not pile up backends. But an unreachable server must not keep the pool from trying the next host.
+func release(conn *pgxpool.Conn) {
+	if !conn.Conn().IsClosed() {
+		conn.Release()
+		return
+	}
+	go func() {
+		select {
+		case <-conn.Conn().PgConn().CleanupDone():
+		case <-time.After(cleanupWait):
+		}
+		conn.Hijack()
+	}()
+}
+
+// closePools closes the pools, without waiting long for an unreachable server.
+func closePools(pools ...*pool) {
+	closed := make(chan struct{})
+	go func() {
+		for _, p := range pools {
+			p.conns.Close()
+		}
+		close(closed)
+	}()
+	select {
+	case <-closed:
+	case <-time.After(cleanupWait):
+	}
+}
+
+const warningKey = "warning"
+
+// recordWarning notes a warning on its connection. If the wait for the standby is canceled, PostgreSQL reports the
+// commit as successful, and only warns that the standby may lack it. The text is translated, so any warning counts.
+func recordWarning(conn *pgconn.PgConn, notice *pgconn.Notice) {
+	if notice.SeverityUnlocalized == "WARNING" {
+		conn.CustomData()[warningKey] = notice.Message
+	}
+}
+
+// withoutWarning runs a transaction on conn, and fails if the server sends a warning.
+func withoutWarning(conn *pgx.Conn, transaction func() error) error {
+	data := conn.PgConn().CustomData()
+	delete(data, warningKey)
+	err := transaction()
+	if warning, warned := data[warningKey]; warned && err == nil {
+		return fmt.Errorf("the standby may lack the commit, because the server warned: %s", warning)
+	}
+	return err
+}
+
+// Error codes, and classes of them; see https://www.postgresql.org/docs/current/errcodes-appendix.html.
+const (
+	codeReadOnly       = "25006"
+	codeDenied         = "42501"
+	codeUndefinedTable = "42P01"
+	codeDuplicateTable = "42P07"
+
+	classAuthorization = "28"
+	classDatabaseName  = "3D"
+	classSchemaOrGrant = "42"
+)
+
+// hasCode reports whether the server has sent an error whose code starts with one of the prefixes.
+func hasCode(err error, prefixes ...string) bool {
+	serverErr, ok := errors.AsType[*pgconn.PgError](err)
+	return ok && slices.ContainsFunc(prefixes, func(prefix string) bool { return strings.HasPrefix(serverErr.Code, prefix) })
+}
+
+// classify makes err match table.ErrUnavailable, unless it needs a change of the credentials or the schema.
+func classify(err error) error {
+	if err == nil {
+		return nil
+	}
+	err = fmt.Errorf("PostgreSQL: %w", err)
+	_, untrusted := errors.AsType[*tls.CertificateVerificationError](err)
+	if untrusted || hasCode(err, classAuthorization, classDatabaseName, classSchemaOrGrant) {
+		return err
+	}
+	return table.Unavailable(err)
+}
