@@ -3,7 +3,7 @@
 # missing packages. The first value of each variable is the default.
 #
 #   COUNTERS         number of nodes (default: the number in the data directory, or 3)
-#   STORE            raft, cassandra or bigtable
+#   STORE            raft, postgres, cassandra or bigtable
 #   DETECT           failure detector: membership, etcd or zookeeper
 #   LB               load balancer: haproxy, nginx or none
 #   CASSANDRA_NODES  1 or 3
@@ -27,7 +27,7 @@ check_choice() {
 	echo "$name=$value: must be one of $*" >&2
 	exit 2
 }
-check_choice STORE "$store" raft cassandra bigtable
+check_choice STORE "$store" raft postgres cassandra bigtable
 check_choice DETECT "$detect" membership etcd zookeeper
 check_choice LB "$lb" haproxy nginx none
 check_choice CASSANDRA_NODES "${CASSANDRA_NODES:-1}" 1 3
@@ -64,6 +64,10 @@ umask 077 # the services below keep their data next to Quipu's
 trap 'echo "make up failed; run '"$down"' to stop any services that it started" >&2' ERR
 database=(--store "$store")
 case $store in
+postgres)
+	scripts/postgres.sh start "$data/postgres" >/dev/null
+	database+=(--postgres-url-file "$data/postgres/url")
+	;;
 cassandra)
 	hosts=$(scripts/cassandra.sh start "$data/cassandra" ${CASSANDRA_NODES:-})
 	replicas=${hosts//[^,]/}, # one comma per server

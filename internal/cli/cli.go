@@ -67,7 +67,7 @@ type commands struct {
 	Backup   backupCmd   `cmd:"" group:"admin" help:"Write an online backup to a file, or add one to a directory."`
 	Restore  restoreCmd  `cmd:"" group:"admin" help:"Restore a backup into a new data directory or table store."`
 	Verify   verifyCmd   `cmd:"" group:"admin" help:"Check a backup, data directory or table store for corruption."`
-	Store    storeCmd    `cmd:"" group:"admin" help:"Initialize or check a Cassandra or Bigtable store."`
+	Store    storeCmd    `cmd:"" group:"admin" help:"Initialize or check a PostgreSQL, Cassandra or Bigtable store."`
 	Balancer balancerCmd `cmd:"" group:"admin" help:"Generate an HAProxy or NGINX configuration."`
 	Bench    benchCmd    `cmd:"" group:"admin" help:"Measure a server's throughput and latency."`
 

@@ -15,15 +15,24 @@ import (
 	"github.com/quipudb/quipu/internal/node"
 	"github.com/quipudb/quipu/internal/tablestore/bigtable"
 	"github.com/quipudb/quipu/internal/tablestore/cassandra"
+	"github.com/quipudb/quipu/internal/tablestore/postgres"
 	"github.com/quipudb/quipu/internal/tablestore/table"
 )
 
 // databaseFlags select and configure the store.
 type databaseFlags struct {
-	Store string `help:"Storage backend; raft is embedded." env:"QUIPU_STORE" enum:"raft,cassandra,bigtable" default:"raft" group:"storage"`
+	Store string `help:"Storage backend; raft is embedded." env:"QUIPU_STORE" enum:"raft,postgres,cassandra,bigtable" default:"raft" group:"storage"`
 
+	Postgres  postgresFlags  `embed:"" prefix:"postgres-" envprefix:"QUIPU_POSTGRES_" group:"postgres"`
 	Cassandra cassandraFlags `embed:"" prefix:"cassandra-" envprefix:"QUIPU_CASSANDRA_" group:"cassandra"`
 	Bigtable  bigtableFlags  `embed:"" prefix:"bigtable-" envprefix:"QUIPU_BIGTABLE_" group:"bigtable"`
+}
+
+type postgresFlags struct {
+	URL     string        `help:"Connection string, such as postgres://user:password@db1,db2/app; prefer the variable or a file." env:"URL" placeholder:"URL"`
+	URLFile string        `help:"File containing the connection string." env:"URL_FILE" placeholder:"FILE"`
+	Schema  string        `help:"Schema." env:"SCHEMA" default:"quipu"`
+	Timeout time.Duration `help:"Timeout per statement; keep it below --deadline to allow retries." env:"TIMEOUT" default:"2500ms"`
 }
 
 type cassandraFlags struct {
@@ -51,7 +60,7 @@ type bigtableFlags struct {
 	AppProfile string `help:"App profile with single-cluster routing (default: the instance's)." env:"APP_PROFILE" placeholder:"ID"`
 }
 
-// database is a configured Cassandra or Bigtable driver.
+// database is the configured driver of a table store.
 type database struct {
 	node.Database
 	init  func(ctx context.Context, l table.Layout, acceptCopy bool) error // creates the schema
@@ -61,6 +70,8 @@ type database struct {
 // database returns the selected driver, or nil for the embedded store.
 func (f *databaseFlags) database(logger *slog.Logger) (db *database, err error) {
 	switch f.Store {
+	case "postgres":
+		db, err = f.Postgres.database()
 	case "cassandra":
 		db, err = f.Cassandra.database(logger)
 	case "bigtable":
@@ -70,6 +81,42 @@ func (f *databaseFlags) database(logger *slog.Logger) (db *database, err error) 
 		return nil, &exitError{exitUsage, err}
 	}
 	return db, nil
+}
+
+func (f *postgresFlags) database() (*database, error) {
+	cfg := postgres.Config{URL: f.URL, Schema: f.Schema, Timeout: f.Timeout}
+	if f.URLFile != "" {
+		if f.URL != "" {
+			return nil, errors.New("use --postgres-url or --postgres-url-file, not both")
+		}
+		var files credentialReader
+		cfg.URL = strings.TrimSpace(string(files.read(f.URLFile)))
+		if pathErr, ok := errors.AsType[*os.PathError](files.err); ok {
+			files.err = pathErr.Err // omit the path, which may be a connection string that was given to the wrong flag
+		}
+		if files.err != nil {
+			return nil, fmt.Errorf("--postgres-url-file: %w", files.err)
+		}
+	}
+	if cfg.URL == "" {
+		return nil, errors.New("--postgres-url (QUIPU_POSTGRES_URL) is missing; give a connection string, " +
+			"such as postgres://user:password@db1,db2/app")
+	}
+	location, err := cfg.Location()
+	if err != nil {
+		return nil, fmt.Errorf("--store postgres: %w", err)
+	}
+	return &database{
+		Database: node.Database{
+			Kind: "PostgreSQL", Location: "postgres/" + location, Durability: "committed synchronously",
+			Open: func(ctx context.Context) (table.Table, error) { return postgres.Open(ctx, cfg) },
+		},
+		init: func(ctx context.Context, l table.Layout, acceptCopy bool) error {
+			cfg.AcceptCopy = acceptCopy
+			return postgres.Init(ctx, cfg, l)
+		},
+		check: func(ctx context.Context) ([]table.Finding, error) { return postgres.Check(ctx, cfg) },
+	}, nil
 }
 
 func (f *cassandraFlags) database(logger *slog.Logger) (*database, error) {
@@ -169,7 +216,7 @@ func (f *embeddedStoreFlag) requireEmbeddedStore(remedy string) error {
 }
 
 type storeCmd struct {
-	Init  storeInitCmd  `cmd:"" help:"Create the Cassandra or Bigtable schema."`
+	Init  storeInitCmd  `cmd:"" help:"Create the schema of a table store."`
 	Check storeCheckCmd `cmd:"" help:"Report database settings that weaken Quipu's guarantees."`
 }
 
@@ -177,7 +224,7 @@ type storeCmd struct {
 func (f *databaseFlags) requireDatabase() (*database, error) {
 	db, err := f.database(warningLogger())
 	if err == nil && db == nil {
-		err = usageErrorf("--store raft needs no schema; use --store cassandra or --store bigtable")
+		err = usageErrorf("--store raft needs no schema; use --store postgres, cassandra or bigtable")
 	}
 	return db, err
 }
@@ -203,12 +250,12 @@ type storeInitCmd struct {
 	Shards  int           `help:"Number of shards, up to 256; limits the nodes that share the work (default: the existing number, or 16)."`
 	Timeout time.Duration `help:"Time limit for the command." default:"1m"`
 
-	AcceptCopy bool `help:"Let nodes use a copied keyspace or table; stop all nodes of the original first."`
+	AcceptCopy bool `help:"Let nodes use a copied schema, keyspace or table; stop all nodes of the original first."`
 }
 
 func (*storeInitCmd) Help() string {
 	return `Creates the schema, unless it exists. The number of shards is then fixed. To change it,
-initialize another keyspace or table, and copy the data with quipu backup and quipu restore.`
+initialize another schema, keyspace or table, and copy the data with quipu backup and quipu restore.`
 }
 
 // Run creates the schema, and opens the database as a node would. It is idempotent.

@@ -24,6 +24,7 @@ var helpGroups = []kong.Group{
 	{Key: "storage", Title: "Storage:"},
 	{Key: "cluster", Title: "Cluster:"},
 	{Key: "detect", Title: "Failure detection:"},
+	{Key: "postgres", Title: "PostgreSQL:"},
 	{Key: "cassandra", Title: "Cassandra:"},
 	{Key: "bigtable", Title: "Bigtable:"},
 }

@@ -78,7 +78,7 @@ func generateReference(t *testing.T) string {
 		{"tenant", rowsOf("add", "tenant")},
 		{"retry", rowsOf("add", "request-id")},
 		{"confirm", rowsOf("usage erase", "yes")},
-		{"database", rowsOf("serve", "store|cassandra|bigtable")},
+		{"database", rowsOf("serve", "store|postgres|cassandra|bigtable")},
 		{"detection", rowsOf("serve", "detect|lease")},
 	}
 

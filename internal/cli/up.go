@@ -206,7 +206,7 @@ func (c *upCmd) ignoredSettings(s *supervisor.Status) (differences []string) {
 }
 
 // exportFlags stores the value of each flag in its environment variable, for child processes to inherit. A
-// command line would show the Cassandra password to all users.
+// command line would show a database's password to all users.
 func exportFlags(command *kong.Context) {
 	for _, flag := range command.Selected().Flags {
 		value := fmt.Sprint(flag.Target.Interface())

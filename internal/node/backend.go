@@ -15,7 +15,7 @@ import (
 )
 
 // storeBackend is a store with its lifecycle, status and admin operations. It is implemented by
-// raftBackend for the embedded store and by tableBackend for Cassandra and Bigtable.
+// raftBackend for the embedded store and by tableBackend for the table stores.
 type storeBackend interface {
 	// Ready returns nil if the store can serve requests, and otherwise the reason it cannot.
 	Ready() error

@@ -33,7 +33,7 @@ tls:
   # A name in the certificate, for the chart's own clients. The default is the Service's full name.
   serverName: ""
 
-# raft (embedded), cassandra or bigtable.
+# raft (embedded), postgres, cassandra or bigtable.
 store: raft
 # The volume of each node, with the embedded store.
 storage:
@@ -44,6 +44,10 @@ storage:
   className: ""
   # The data directory within the volume. A recovery or a restore changes it.
   directory: node
+postgres:
+  # A Secret whose key "url" has the connection string. Mount the files that it names with extraVolumes.
+  secretName: ""
+  schema: quipu
 cassandra:
   hosts: []
   keyspace: quipu

@@ -85,7 +85,12 @@ securityContext:
 {{/* The variables that select the store, and extraEnv. Unlike flags, they also apply to "kubectl exec". */}}
 {{- define "quipu.storeEnv" -}}
 - {name: QUIPU_STORE, value: {{ .Values.store }}}
-{{- if eq .Values.store "cassandra" }}
+{{- if eq .Values.store "postgres" }}
+{{- with .Values.postgres }}
+- {name: QUIPU_POSTGRES_URL, valueFrom: {secretKeyRef: {name: {{ quote .secretName }}, key: url}}}
+- {name: QUIPU_POSTGRES_SCHEMA, value: {{ quote .schema }}}
+{{- end }}
+{{- else if eq .Values.store "cassandra" }}
 {{- with .Values.cassandra }}
 - {name: QUIPU_CASSANDRA_HOSTS, value: {{ join "," .hosts | quote }}}
 - {name: QUIPU_CASSANDRA_KEYSPACE, value: {{ quote .keyspace }}}

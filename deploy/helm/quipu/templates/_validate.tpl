@@ -11,6 +11,7 @@
   "set auth.secretName or auth.insecure, not both" (and $v.auth.secretName $v.auth.insecure)
   "set replicas to 1, 3 or 5 with the embedded store" (and $raft (not (has (int $v.replicas) (list 1 3 5))))
   "set clusterID, because a single node ignores bootstrap=false" (and $singleNode (not $v.bootstrap) (not $v.clusterID))
+  "set postgres.secretName to a Secret with the key \"url\"" (and (eq $v.store "postgres") (not $v.postgres.secretName))
   "set cassandra.hosts" (and (eq $v.store "cassandra") (not $v.cassandra.hosts))
   "set bigtable.project and bigtable.instance" (and (eq $v.store "bigtable") (not (and $v.bigtable.project $v.bigtable.instance)))
   "set backup.tokenSecretName" (and $v.backup.claimName $v.auth.secretName (not $v.backup.tokenSecretName))
