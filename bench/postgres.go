@@ -70,6 +70,37 @@ func (j job) onPostgres() h.Metrics {
 	return metrics
 }
 
+// postgresStore compares one node on PostgreSQL with plain SQL on a server with the same settings.
+func postgresStore(b *h.Build) {
+	const connections = 50
+	for _, j := range []struct {
+		name string
+		job
+	}{
+		{"consume", job{kind: h.Consumes, customers: customers, clients: connections, batch: 1}},
+		{"busy-quota", job{kind: h.Consumes, customers: 1, clients: connections, batch: 1}},
+		{"event-batch", job{kind: h.Events, customers: customers, clients: batchers, batch: 100}},
+		{"lone-consume", job{kind: h.Consumes, customers: customers, clients: 1, batch: 1}},
+	} {
+		b.Case("job="+j.name+"/server=quipu", func() h.Metrics { return j.onPostgresStore(b) })
+		b.Reference("job="+j.name+"/server=postgres", j.onPostgres)
+	}
+}
+
+// onPostgresStore measures the job on a new node. As with onPostgres, cpu-us/op is the CPU time of the database.
+func (j job) onPostgresStore(b *h.Build) h.Metrics {
+	db := newPostgres()
+	db.start()
+	defer db.stop()
+	store := []string{"--store", "postgres", "--postgres-url", db.url}
+	h.Run(append([]string{b.Binary, "store", "init"}, store...)...)
+	c := b.Start(h.Options{Flags: store})
+	defer c.Stop()
+	w := j.writes(c.Target, "default")
+	defer w.Tenant.Verify(w.Target)
+	return h.Measure(db, j.prepare(w, h.Writes.HTTP))
+}
+
 // connect returns a client that has a connection of its own.
 func (db *postgres) connect(w h.Writes, _ int) h.Client {
 	query := jobStatements[w.Tenant.Kind].batch
@@ -98,6 +129,7 @@ type postgres struct {
 	*sql.DB
 	binDir, dir string
 	password    string
+	url         string
 	user        *syscall.Credential // nil for the current user
 }
 
@@ -128,8 +160,8 @@ func (db *postgres) start() {
 	addr := h.Addr()
 	db.Process = h.StartAs(db.user, filepath.Join(db.binDir, "postgres"), "-D", filepath.Join(db.dir, "data"),
 		"-h", "127.0.0.1", "-p", h.Port(addr), "-k", "", "--shared_buffers=512MB", "--work_mem=64MB", "--jit=off")
-	db.DB = h.Must(sql.Open("postgres",
-		fmt.Sprintf("postgres://postgres:%s@%s/postgres?sslmode=disable", db.password, addr)))
+	db.url = fmt.Sprintf("postgres://postgres:%s@%s/postgres?sslmode=disable", db.password, addr)
+	db.DB = h.Must(sql.Open("postgres", db.url))
 	db.SetMaxIdleConns(callers) // keeps the connections of a warm-up
 	db.WaitUntil(db.Ping)
 }
