@@ -101,7 +101,7 @@ func testDashboardRaft(t *testing.T) {
 
 func testDashboardTableStore(t *testing.T) {
 	onOneTableStore(t, func(t *testing.T, db database) {
-		b := checkClusterView(t, &db.startCluster(t, 3, 4).cluster, "(Bigtable|Cassandra)", "Shards", "0")
+		b := checkClusterView(t, &db.startCluster(t, 3, 4).cluster, "(Bigtable|Cassandra|PostgreSQL)", "Shards", "0")
 		b.wait(`rows('#nodes').reduce((sum, row) => sum + number(row[4]), 0)`, "4")
 	})
 }

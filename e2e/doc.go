@@ -19,7 +19,7 @@
 //
 //   - server is one quipu serve process.
 //   - cluster is a Raft cluster of servers on the loopback interface.
-//   - tableCluster is a cluster of servers that share a Cassandra keyspace or a Bigtable emulator.
+//   - tableCluster is a cluster of servers that share the database of a table store.
 //   - isolatedCluster gives each server its own network namespace and disk, so that a test can
 //     drop or delay packets and fill disks. It needs Linux and root.
 //   - localCluster runs quipu up, whose supervisor starts and restarts the nodes.

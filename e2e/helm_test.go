@@ -433,6 +433,7 @@ func TestHelmChartOptionalResources(t *testing.T) {
 		"store=bigtable,bigtable.project=p,bigtable.instance=i,serviceAccountName=sa": {
 			"QUIPU_BIGTABLE_PROJECT", "serviceAccountName: sa",
 		},
+		"store=postgres,postgres.secretName=login": {`{name: "login", key: url}`, "QUIPU_POSTGRES_SCHEMA"},
 		"store=cassandra,cassandra.hosts={a,b},cassandra.secretName=login": {
 			`value: "a,b"`, "QUIPU_CASSANDRA_PASSWORD",
 		},

@@ -16,13 +16,13 @@ import (
 )
 
 // TestReadmeTour runs make up and then every command in the README's console blocks, and checks
-// that each command prints the documented output. Only the long tier includes Cassandra, which the tour
-// starts twice.
+// that each command prints the documented output. Only the long tier includes Cassandra and
+// PostgreSQL, which the tour starts twice.
 func TestReadmeTour(t *testing.T) {
 	// LB=none is what make up falls back to when it cannot install HAProxy.
 	settings := []string{"STORE=raft", "STORE=bigtable", "LB=none"}
 	if longTier {
-		settings = append(settings, "STORE=cassandra")
+		settings = append(settings, "STORE=cassandra", "STORE=postgres")
 	}
 	for _, setting := range settings {
 		t.Run(setting, func(t *testing.T) { testGuide(t, "README.md", setting) })

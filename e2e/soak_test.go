@@ -41,16 +41,21 @@ const (
 	soakCleanupTime = 3 * time.Minute
 )
 
+func soakDuration(t *testing.T) time.Duration {
+	duration, err := time.ParseDuration(cmp.Or(os.Getenv("QUIPU_SOAK_DURATION"), "30m"))
+	if err != nil || duration < time.Minute {
+		t.Fatal("QUIPU_SOAK_DURATION must be a duration of at least 1m")
+	}
+	return duration
+}
+
 // TestSoak runs three nodes on three Cassandra servers under a mixed load, and moves shards every
 // minute. Counts must be exact, listings must succeed, memory must stay bounded, and the size of
 // the blobs must follow the live data.
 //
 // QUIPU_SOAK_DURATION sets the duration (default 30m), and QUIPU_SOAK_RATE the writes per second (default 2000).
 func TestSoak(t *testing.T) {
-	duration, err := time.ParseDuration(cmp.Or(os.Getenv("QUIPU_SOAK_DURATION"), "30m"))
-	if err != nil || duration < time.Minute {
-		t.Fatal("QUIPU_SOAK_DURATION must be a duration of at least 1m")
-	}
+	duration := soakDuration(t)
 	rate, err := strconv.Atoi(cmp.Or(os.Getenv("QUIPU_SOAK_RATE"), "2000"))
 	if err != nil || rate < 1 {
 		t.Fatal("QUIPU_SOAK_RATE must be a positive integer")

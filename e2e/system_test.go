@@ -23,6 +23,8 @@ import (
 var systems = []struct{ database, detect, balancer string }{
 	{"cassandra", "etcd", "haproxy"},
 	{"cassandra", "zookeeper", "nginx"},
+	{"postgres", "etcd", "nginx"},
+	{"postgres", "zookeeper", "haproxy"},
 	{"bigtable", "etcd", "nginx"},
 	{"bigtable", "zookeeper", "haproxy"},
 }

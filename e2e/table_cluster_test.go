@@ -16,7 +16,7 @@ type database struct {
 }
 
 // tableStores maps each table store to a function that provides a database. The integration tier adds
-// Cassandra.
+// Cassandra and PostgreSQL.
 var tableStores = map[string]func(t *testing.T) database{
 	"bigtable": func(t *testing.T) database { return bigtableAt(startEmulator(t).Address) },
 }
@@ -58,7 +58,9 @@ func bigtableAt(emulatorAddr string) database {
 
 // longTimeouts keeps a slow machine from causing errors. The deadline alone is not enough, because a node rejects
 // all requests once its heartbeats have failed for two failure timeouts.
-var longTimeouts = []string{"QUIPU_DEADLINE=2m", "QUIPU_FAILURE_TIMEOUT=5s", "QUIPU_CASSANDRA_TIMEOUT=30s"}
+var longTimeouts = []string{
+	"QUIPU_DEADLINE=2m", "QUIPU_FAILURE_TIMEOUT=5s", "QUIPU_CASSANDRA_TIMEOUT=30s", "QUIPU_POSTGRES_TIMEOUT=30s",
+}
 
 // run runs a quipu store command and returns its output.
 func (db database) run(args ...string) (string, error) {

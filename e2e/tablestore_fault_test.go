@@ -87,8 +87,7 @@ func TestTableStoreFailover(t *testing.T) {
 // loadTenants is large enough for a tenantLoad to cover every shard of a small cluster.
 const loadTenants = 16
 
-// tenantLoad has a client for each tenant, which increments one counter without request IDs. Any error fails
-// the test.
+// tenantLoad has a client for each tenant, which increments one counter. Any error fails the test.
 type tenantLoad struct {
 	t       *testing.T
 	counter string
@@ -96,12 +95,19 @@ type tenantLoad struct {
 	stop    func()
 }
 
+// startTenantLoad starts clients that use no request IDs, and never retry.
 func startTenantLoad(t *testing.T, counter string, nodes []*server) *tenantLoad {
+	return startClients(t, counter, func(i int, tenant string) *quipuclient.Client {
+		return newStrictClient(t, nodes[i%len(nodes)], tenant)
+	})
+}
+
+func startClients(t *testing.T, counter string, connect func(int, string) *quipuclient.Client) *tenantLoad {
 	l := &tenantLoad{t: t, counter: counter}
 	ctx, cancel := context.WithCancel(context.Background())
 	var wg sync.WaitGroup
 	for i := range loadTenants {
-		client := newStrictClient(t, nodes[i%len(nodes)], fmt.Sprint("t", i))
+		client := connect(i, fmt.Sprint("t", i))
 		wg.Go(func() {
 			for ctx.Err() == nil {
 				got, err := client.Add(context.Background(), counter, 1)
@@ -116,6 +122,13 @@ func startTenantLoad(t *testing.T, counter string, nodes []*server) *tenantLoad 
 	l.stop = func() { cancel(); wg.Wait() }
 	t.Cleanup(l.stop)
 	return l
+}
+
+func (l *tenantLoad) total() (sum int64) {
+	for i := range l.acked {
+		sum += l.acked[i].Load()
+	}
+	return sum
 }
 
 // waitForAllClients waits until each client has completed an add that it sent after the call.

@@ -140,7 +140,7 @@ func TestEmbeddedStore(t *testing.T) {
 
 func TestCassandra(t *testing.T) {
 	o := newOperator(t)
-	guide := o.section("Use Cassandra or Bigtable")
+	guide := o.section("Use a table store")
 	o.writeFile("cassandra.yaml", o.startCassandra(guide[0]))
 	o.createSecrets()
 	o.install("--values cassandra.yaml --set antiAffinity=preferred")
