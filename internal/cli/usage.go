@@ -214,8 +214,23 @@ func (c *usageEraseCmd) Run(ctx context.Context, cl *client.Client) error {
 	if err := c.confirm(ctx, fmt.Sprintf("erase the subject %q of tenant %q", c.Subject, cl.Tenant())); err != nil {
 		return err
 	}
-	if err := cl.EraseSubject(ctx, c.Subject); err != nil {
-		return err
+	// Each request continues where the previous one has stopped.
+	start := time.Now()
+	for begun := false; ; begun = true {
+		call := time.Now()
+		err := cl.EraseSubject(ctx, c.Subject)
+		if err == nil {
+			break
+		}
+		timedOut := errors.Is(err, quipu.ErrUnknown) && time.Since(call) >= c.Timeout
+		if !timedOut || ctx.Err() != nil {
+			if begun {
+				return &quipu.UnknownError{Cause: fmt.Errorf("the erasure is incomplete; run the command again: %w", err)}
+			}
+			return err
+		}
+		fmt.Fprintf(os.Stderr, "still erasing after %v; it is safe to interrupt this command, and to run it again\n",
+			time.Since(start).Round(time.Second))
 	}
 	return printOne(c.JSON, map[string]string{"erased": c.Subject}, "erased subject "+c.Subject)
 }

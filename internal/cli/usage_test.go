@@ -1,7 +1,11 @@
 package cli
 
 import (
+	"io"
+	"net/http"
+	"net/http/httptest"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 )
@@ -42,6 +46,22 @@ func TestUsageCommands(t *testing.T) {
 	expectExit(t, "nonsense", exitUsage, "see: quipu --help")
 	expectExit(t, serveArgs+" --max-event-age 0", exitUsage, "must be positive")
 	expectExit(t, serveArgs+" --hourly-retention 24h", exitPermanent, "hourly-retention: 24h0m0s is not between 840h")
+}
+
+func TestEraseOutlastsTimeout(t *testing.T) {
+	const unfinished = `{"type":"urn:quipu:problem:unknown","title":"Unknown","status":504,"outcome":"unknown",` +
+		`"retryable":true}`
+	var requests atomic.Int64
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		if requests.Add(1) > 15 { // more than one call can make in its time
+			io.WriteString(w, `{"erased":"ann"}`)
+			return
+		}
+		w.WriteHeader(http.StatusGatewayTimeout)
+		io.WriteString(w, unfinished)
+	}))
+	defer server.Close()
+	expectExit(t, "usage erase ann --yes --timeout 1s --server "+server.URL, 0, "erased subject ann")
 }
 
 func TestReportOfSubcommandName(t *testing.T) {

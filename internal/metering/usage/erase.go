@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/cespare/xxhash/v2"
+	"golang.org/x/sync/errgroup"
 
 	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/limit"
@@ -205,16 +206,50 @@ func (e *eraser) run(ctx context.Context) error {
 
 // erasePage erases the subject from the names in page, and moves e.position past them.
 func (e *eraser) erasePage(ctx context.Context, page *store.ListPage) error {
+	hasFields, err := e.findFields(ctx, page.Entries)
+	if err != nil {
+		return err
+	}
 	e.listings++
-	for _, entry := range page.Entries {
-		if entry.Type != store.TypeSums {
+	for i, entry := range page.Entries {
+		switch {
+		case entry.Type != store.TypeSums:
 			e.eraseRollup(entry.Name)
-		} else if err := e.eraseFields(ctx, entry.Name); err != nil {
-			return err
+		case !hasFields[i]:
+			e.position = max(e.position, entry.Name)
+		default:
+			if err := e.eraseFields(ctx, entry.Name); err != nil {
+				return err
+			}
 		}
 	}
 	e.position = max(e.position, page.After)
 	return e.saveIfDue(ctx)
+}
+
+// findFields reports which of the names are packed sums with a field of the subject. Each metric has a name for each
+// day, and most subjects are in few of them. Concurrent listings share their round trips to a database.
+func (e *eraser) findFields(ctx context.Context, names []store.ListEntry) ([]bool, error) {
+	found := make([]bool, len(names))
+	group, ctx := errgroup.WithContext(ctx)
+	for i, entry := range names {
+		if entry.Type != store.TypeSums {
+			continue
+		}
+		group.Go(func() error {
+			page, err := e.backend.List(ctx, e.fieldsOf(entry.Name, 1))
+			found[i] = len(page.Entries) > 0 || page.More
+			return err
+		})
+	}
+	return found, group.Wait()
+}
+
+func (e *eraser) fieldsOf(name string, maxFields int) store.ListRequest {
+	return store.ListRequest{
+		Target: store.ListItems, Type: store.TypeSums, Tenant: e.tenant, Name: name,
+		Prefix: metering.FieldPrefix(e.subject), Limit: maxFields,
+	}
 }
 
 // eraseRollup deletes a rollup if it is the subject's, and skips to where the subject's next one can be.
@@ -235,11 +270,7 @@ func (e *eraser) eraseRollup(name string) {
 
 // eraseFields removes the subject's fields from packed sums.
 func (e *eraser) eraseFields(ctx context.Context, name string) error {
-	req := store.ListRequest{
-		Target: store.ListItems, Type: store.TypeSums, Tenant: e.tenant, Name: name,
-		Prefix: metering.FieldPrefix(e.subject),
-	}
-	err := metering.Scan(ctx, e.backend, req, func(field *store.ListEntry) error {
+	err := metering.Scan(ctx, e.backend, e.fieldsOf(name, limit.ListPage), func(field *store.ListEntry) error {
 		remove := e.op(store.OpRemoveField, name)
 		remove.Member = field.Name
 		e.deletes = append(e.deletes, remove)

@@ -147,7 +147,8 @@ func TestEraseContinues(t *testing.T) {
 		}
 	}
 	f.beforeList = func() error {
-		if f.listings.Load() > listingsPerSave+1 {
+		const concurrent = listingsPerSave + 8 // those of the sums
+		if f.listings.Load() > listingsPerSave+1+concurrent {
 			return quipu.ErrDeadline
 		}
 		return nil
