@@ -99,6 +99,13 @@ def test_retry_counts_once(client: Any, proxy: Proxy, fault: Fault) -> None:
         assert call() == want
 
 
+def test_leaves_read_only_node(client: Any, proxy: Proxy) -> None:
+    first = client.client_id()
+    proxy.faults.append(Fault(False, b"-TRYAGAIN the node was started with --read-only\r\n"))
+    assert client.incr("c") == 1
+    assert client.client_id() != first
+
+
 def test_transaction(client: Any, proxy: Proxy) -> None:
     queued = b"+OK\r\n" + b"+QUEUED\r\n" * 3
     proxy.faults = [LOST_REQUEST, LOST_REPLY, Fault(False, queued + b"*3\r\n" + b"-BUSY x\r\n" * 3)]

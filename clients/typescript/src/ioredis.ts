@@ -12,6 +12,8 @@ import { BatchError, invalid, NotAppliedError, QuipuError, UnknownOutcomeError }
 import { type Step, splitIntoRuns, WRITES } from './pipeline.js';
 import { backoffMs, checkTimeout, DEFAULT_ATTEMPT_TIMEOUT_MS, DEFAULT_TIMEOUT_MS, wait } from './time.js';
 
+/** If all nodes are read-only, reads must still get through between the reconnections. */
+const MIN_STAY_MS = 1000;
 const RETRYABLE = /^(UNKNOWN|TRYAGAIN|BUSY|RATELIMIT) /;
 
 /** The options of ioredis that limit how long a command waits for a connection. */
@@ -95,6 +97,7 @@ class Interceptor {
   readonly #redis: Redis;
   readonly #send: Redis['sendCommand'];
   readonly #timeoutMs: number;
+  #stayUntil = 0;
   readonly #runningPipelines = new Set<Promise<void>>();
   /** Collects the commands that a pipeline submits during its exec method. */
   #submitted: Command[] | undefined;
@@ -270,7 +273,16 @@ class Interceptor {
     let result = await wait(deadline - performance.now(), undefined, reply);
     if (result === undefined) result = new Error('the command timed out');
     if (!stream.written) stream.failure ??= result as Error;
+    if (isError(result) && result.message.includes('--read-only')) this.#leaveNode();
     return { result, resent: substitute.sends > 1 };
+  }
+
+  /** Replaces the connection, so that a load balancer can choose another node. */
+  #leaveNode(): void {
+    const reconnects = typeof this.#redis.options.retryStrategy === 'function';
+    if (!reconnects || this.#redis.status !== 'ready' || performance.now() < this.#stayUntil) return;
+    this.#stayUntil = performance.now() + MIN_STAY_MS;
+    this.#redis.disconnect(true);
   }
 }
 

@@ -59,6 +59,13 @@ async function connect(t: TestContext, faults: Fault[], options: Options = {}) {
   return { redis, sent, gateway };
 }
 
+test('a write leaves a read-only node', async (t) => {
+  const { redis } = await connect(t, [reply('-TRYAGAIN the node was started with --read-only')]);
+  const first = await redis.client('ID');
+  assert.equal(await redis.incr('n'), 1);
+  assert.notEqual(await redis.client('ID'), first);
+});
+
 const SCRIPT = "return redis.call('INCRBY', KEYS[1], 2)";
 const addTwo: Record<string, (redis: Redis) => Promise<unknown>> = {
   command: (redis) => redis.incrby('n', 2),

@@ -43,6 +43,7 @@ var codeTexts = map[quipu.Code]string{
 		"the command was not applied",
 	quipu.CodeShardStopped: "TRYAGAIN the tenant's shard is stopped because the database lost writes; " +
 		"the command was not applied",
+	// The wrappers of redis-py and ioredis look for the name of the flag, and then reconnect.
 	quipu.CodeReadOnly: "TRYAGAIN the node was started with --read-only; the command was not applied",
 }
 

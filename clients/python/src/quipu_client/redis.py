@@ -161,6 +161,8 @@ class Redis(redis.Redis):
             finally:
                 if connection is not None:
                     self.connection_pool.release(connection)
+            if any("--read-only" in str(error) for error in errors):
+                reconnect = True  # a load balancer may choose another node
             if writes and sent:
                 maybe_applied |= not all(map(_is_refusal, errors))
             if not sent and not maybe_applied and _has_own_limits(self.connection_pool):
