@@ -432,6 +432,31 @@ tests:
     alert_rule_test:
       - {alertname: QuipuRollbackPossible, eval_time: 30m, exp_alerts: []}
 
+  - name: QuipuSomeNodesReadOnly fires
+    interval: 1m
+    input_series:
+      - series: 'quipu_read_only{job="quipu",instance="a"}'
+        values: 1x40
+      - series: 'quipu_read_only{job="quipu",instance="b"}'
+        values: 0x40
+    alert_rule_test:
+      - alertname: QuipuSomeNodesReadOnly
+        eval_time: 30m
+        exp_alerts:
+          - exp_labels: {job: quipu, severity: critical, instance: a}
+            exp_annotations:
+              summary: a rejects writes, although other nodes accept them.
+              runbook_url: https://github.com/quipudb/quipu/blob/main/docs/guides/recovery.md#a-node-is-read-only
+  - name: QuipuSomeNodesReadOnly is quiet
+    interval: 1m
+    input_series:
+      - series: 'quipu_read_only{job="quipu",instance="a"}'
+        values: 1x40
+      - series: 'quipu_read_only{job="quipu",instance="b"}'
+        values: 0x5 1x35
+    alert_rule_test:
+      - {alertname: QuipuSomeNodesReadOnly, eval_time: 30m, exp_alerts: []}
+
   - name: QuipuClockSkew fires
     interval: 1m
     input_series:

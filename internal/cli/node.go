@@ -63,8 +63,12 @@ func writeNodeTable(out io.Writer, nodes []wire.Node) error {
 		if n.LastSeenMs >= 0 { // negative if never seen
 			lastSeen = (time.Duration(n.LastSeenMs) * time.Millisecond).Round(100*time.Millisecond).String() + " ago"
 		}
+		state := cmp.Or(n.Condition, n.State)
+		if n.ReadOnly && n.State == "alive" {
+			state += ", read-only"
+		}
 		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\t%s\t%s\t%s\t%s\n",
-			n.Name, n.Role, cmp.Or(n.Condition, n.State), cmp.Or(n.Lease, "-"), lastSeen, cell(n),
+			n.Name, n.Role, state, cmp.Or(n.Lease, "-"), lastSeen, cell(n),
 			cmp.Or(n.HTTP, "-"), cmp.Or(n.RESP, "-"), cmp.Or(n.Peer, "-"), cmp.Or(n.Version, "-"))
 	}
 	return w.Flush()

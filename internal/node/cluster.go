@@ -136,6 +136,7 @@ func (n *Node) openRaftStore(ctx context.Context) error {
 		HealthInterval:     n.cfg.HealthInterval,
 		DeadAfter:          n.cfg.DeadAfter,
 		Build:              n.cfg.Version,
+		ReadOnly:           n.cfg.ReadOnly,
 		ClockOffset:        n.cfg.ClockOffset,
 		ObserveWrite:       n.metrics.observeWrite,
 		Fatal:              n.fail,

@@ -52,7 +52,7 @@ func (r *raftBackend) Nodes() []wire.Node {
 		nodes[i] = wire.Node{
 			Name: m.Name, ID: m.ID, Role: m.Role, State: m.State, Peer: m.Peer, HTTP: m.HTTP, RESP: m.RESP,
 			Incarnation: m.Incarnation, Applied: m.Applied, Lag: m.Lag, LastSeenMs: m.LastSeenMs, Version: m.Version,
-			Condition: string(m.Condition),
+			Condition: string(m.Condition), ReadOnly: m.ReadOnly,
 		}
 	}
 	return nodes

@@ -82,6 +82,7 @@ func (n *Node) joinTableStore(ctx context.Context, t table.Table) (*tablestore.S
 		HTTP:               http,
 		RESP:               resp,
 		Version:            n.cfg.Version,
+		ReadOnly:           n.cfg.ReadOnly,
 		FailureTimeout:     n.cfg.FailureTimeout,
 		Deadline:           n.cfg.Deadline,
 		RequestIDRetention: n.cfg.RequestIDRetention,
@@ -193,7 +194,7 @@ func (t *tableBackend) Nodes() []wire.Node {
 	for i, m := range members {
 		nodes[i] = wire.Node{
 			Name: m.Name, ID: m.Epoch, Role: wire.RoleMember, State: string(m.State), Peer: m.Peer, HTTP: m.HTTP, RESP: m.RESP,
-			Incarnation: m.Incarnation, LastSeenMs: -1, Version: m.Version, Shards: m.Shards,
+			Incarnation: m.Incarnation, LastSeenMs: -1, Version: m.Version, Shards: m.Shards, ReadOnly: m.ReadOnly,
 		}
 		if !m.LastSeen.IsZero() {
 			nodes[i].LastSeenMs = time.Since(m.LastSeen).Milliseconds()

@@ -248,6 +248,7 @@ type Member struct {
 	// LastSeenMs is the time since the member's last message, or -1 if there was none.
 	LastSeenMs int64
 	Version    string
+	ReadOnly   bool
 }
 
 // Healthy reports whether the member is alive and reports no problem.
@@ -290,11 +291,11 @@ func (a *admin) listMembers() []Member {
 			view.Applied = applied
 			view.Lag = committed - applied
 			view.LastSeenMs = 0
-			view.Version = a.Config.Build
+			view.Version, view.ReadOnly = a.Config.Build, a.Config.ReadOnly
 			continue
 		}
 		report, _ := a.peers.Report(m.ID)
-		view.Applied, view.Version = report.Applied, report.Build
+		view.Applied, view.Version, view.ReadOnly = report.Applied, report.Build, report.ReadOnly
 		view.Lag = committed - min(committed, report.Applied)
 		if at, seen := a.peers.LastSeen(m.ID); seen {
 			view.LastSeenMs = now.Sub(at).Milliseconds()

@@ -41,7 +41,7 @@ func (x *statusExchange) broadcast() {
 	wall, timestamp := x.clock.Report()
 	report := cluster.StatusReport{
 		WallClock: wall.UnixMilli(), Timestamp: timestamp, Fetching: x.fetching(),
-		IsLeader: x.leader.IsSelf(), Version: ledger.MaxVersion, Build: x.Config.Build,
+		IsLeader: x.leader.IsSelf(), Version: ledger.MaxVersion, Build: x.Config.Build, ReadOnly: x.Config.ReadOnly,
 	}
 	ref := x.replica.Acquire()
 	state := ref.Ledger

@@ -39,6 +39,7 @@ type heartbeat struct {
 	Epoch               uint64
 	HTTP, RESP, Version string
 	LedgerVersion       uint64
+	ReadOnly            bool `json:",omitempty"`
 	status
 }
 
@@ -78,6 +79,7 @@ func newMembership(cfg *Config, t table.Table, c *clock, self rpc.Endpoint, stat
 		cfg: cfg, table: t, clock: c, status: status, members: make(map[uint64]*member),
 		self: heartbeat{
 			Endpoint: self, HTTP: cfg.HTTP, RESP: cfg.RESP, Version: cfg.Version, LedgerVersion: ledger.MaxVersion,
+			ReadOnly: cfg.ReadOnly,
 		},
 	}
 	m.current.Store(new(view))

@@ -18,6 +18,7 @@ type Node struct {
 	Epoch                     uint64
 	Peer, HTTP, RESP, Version string
 	State                     NodeState
+	ReadOnly                  bool
 	// Accepting is false if the node is down, is stepping down or has a wrong clock.
 	Accepting bool
 	// LastSeen is when this node last saw a new heartbeat, or zero if it has seen none.
@@ -35,6 +36,7 @@ func (s *Store) Nodes() (nodes []Node) {
 		n := Node{
 			Name: e.Node, Incarnation: incarnationOf(e.Endpoint), Epoch: e.Epoch, Peer: e.Addr, HTTP: e.HTTP, RESP: e.RESP,
 			Version: e.Version, State: e.state, Accepting: e.Accepting && !e.state.down(), LastSeen: e.lastSeen,
+			ReadOnly: e.ReadOnly,
 		}
 		if e.ID == s.self.ID {
 			n.LastSeen = time.Now()

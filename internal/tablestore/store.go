@@ -45,6 +45,8 @@ type Config struct {
 	Node string
 	// Peer is the address at which other nodes reach Transport. HTTP, RESP and Version are only shown by Nodes.
 	Peer, HTTP, RESP, Version string
+	// ReadOnly makes Nodes show that this node rejects the writes of its clients.
+	ReadOnly bool
 
 	// Evaluator, if not nil, runs the calls of the shards that this node owns.
 	Evaluator store.Evaluator

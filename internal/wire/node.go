@@ -17,6 +17,7 @@ type Node struct {
 	Role        string `json:"role" enum:"leader,voter,learner,member" doc:"Raft role, or 'member' with a table store, which has no leader."`
 	State       string `json:"state" enum:"alive,dead,stopped,unknown" doc:"'unknown': no contact yet. 'stopped': table stores only."`
 	Condition   string `json:"condition,omitempty" enum:"starting,disk-full,diverged,corrupt,degraded" doc:"What is wrong with a live node."`
+	ReadOnly    bool   `json:"readOnly,omitempty" doc:"Whether the node was started with --read-only, as of the last contact."`
 	Lease       string `json:"lease,omitempty" enum:"held,ended,unknown" doc:"State of the node's etcd or ZooKeeper lease, if configured."`
 	Peer        string `json:"peer,omitempty" doc:"Address for connections from other nodes."`
 	HTTP        string `json:"http,omitempty"`

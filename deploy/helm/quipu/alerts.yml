@@ -153,6 +153,14 @@ groups:
           summary: "All nodes of cluster {{ $labels.id }} restarted. Check that they have its latest data."
           runbook_url: https://github.com/quipudb/quipu/blob/main/docs/guides/recovery.md#counts-went-back-in-time
 
+      - alert: QuipuSomeNodesReadOnly
+        expr: quipu_read_only == 1 and ignoring (instance) min without (instance) (quipu_read_only) == 0
+        for: 15m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} rejects writes, although other nodes accept them."
+          runbook_url: https://github.com/quipudb/quipu/blob/main/docs/guides/recovery.md#a-node-is-read-only
+
       - alert: QuipuClockSkew
         expr: |
           max without (instance) (quipu_clock_offset_seconds) - min without (instance) (quipu_clock_offset_seconds) > 5

@@ -41,6 +41,7 @@ type StatusReport struct {
 	Checksum      uint64 `json:"sum,omitempty"`
 	Version       uint64 `json:"version"` // newest ledger version that the sender supports
 	Build         string `json:"build,omitempty"`
+	ReadOnly      bool   `json:"readOnly,omitempty"`
 
 	Lag uint64 `json:"-"` // committed entries that the sender was missing; computed by the receiver
 }

@@ -94,6 +94,8 @@ type Config struct {
 	Deterministic bool
 	// Build is the version string that member listings show for this node.
 	Build string
+	// ReadOnly makes member listings show that this node rejects the writes of its clients.
+	ReadOnly bool
 	// Now returns the current time. The default is time.Now.
 	Now func() time.Time
 	// Suspended returns the total time that the machine has been suspended, which the monotonic clock

@@ -87,6 +87,7 @@ function showHealth({leader, nodes}, status) {
     raft && !leader && 'The cluster has no leader.',
     ...nodes.map(node => node.state === 'dead' && `Node ${node.name} is down.`),
     ...nodes.map(node => ['corrupt', 'degraded'].includes(node.condition) && `Node ${node.name} is ${node.condition}.`),
+    ...nodes.map(node => node.state === 'alive' && node.readOnly && `Node ${node.name} is read-only.`),
     ...nodes.map(node => node.state === 'unknown' && `Node ${node.name} has not responded yet.`),
     !status.ready && `Node ${status.node} is not ready: ${status.reason}.`,
     status.warning && `Clock warning: ${status.warning}.`,
