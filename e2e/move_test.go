@@ -27,12 +27,13 @@ import (
 
 	quipuclient "github.com/quipudb/quipu/clients/go/client"
 	"github.com/quipudb/quipu/clients/go/quipu"
-	"github.com/quipudb/quipu/internal/tablestore/cassandra/cassandratest"
+	"github.com/quipudb/quipu/internal/tablestore/postgres"
+	"github.com/quipudb/quipu/internal/tablestore/postgres/postgrestest"
 )
 
-// TestMoveToCassandraAndBack follows the guide for moves, while clients and an OpenTelemetry SDK write.
-func TestMoveToCassandraAndBack(t *testing.T) {
-	rehearsal, target := cassandratest.Config(t, 1), cassandratest.Config(t, 1)
+// TestMoveToPostgresAndBack follows the guide for moves, while clients and an OpenTelemetry SDK write.
+func TestMoveToPostgresAndBack(t *testing.T) {
+	pg := postgrestest.Start(t, 1)
 	first := startLoopbackCluster(t, 3)
 	m := newMover(t)
 	m.redirect(first)
@@ -40,16 +41,20 @@ func TestMoveToCassandraAndBack(t *testing.T) {
 	checkEarlierState := createStateToMove(t, load.clients[0])
 	load.waitForProgress()
 
-	settings := []string{
-		"cass1,cass2,cass3", strings.Join(target.Hosts, ","),
-		"keyspace quipu_rehearsal", "keyspace " + rehearsal.Keyspace,
-		"keyspace quipu", "keyspace " + target.Keyspace,
-		"store init", "store init --cassandra-replication 1 --timeout 5m",
+	urlFile := []string{"/etc/quipu/postgres-url", filepath.Join(pg.Dir, "url")}
+	checkContains(t, m.follow("Rehearse", urlFile...), "loading shard 16 of 16")
+	rehearsal := postgresAt(postgres.Config{URL: pg.URL, Schema: "rehearsal"})
+	if out, err := rehearsal.run("check", "--empty"); err == nil || !strings.Contains(out, "is not empty") {
+		t.Errorf("quipu store check --empty on a used store: got %v:\n%s", err, out)
 	}
-	checkContains(t, m.follow("Rehearse", settings...), "loading shard 16 of 16")
+	checkContains(t, m.follow("1. Stop the writes", urlFile...), "is empty")
 	m.stopWrites()
-	id := newClusterID(t, m.follow("2. Copy the data", settings...))
-	second := cassandraAt(target).startCluster(t, 3, 16, "--expected-cluster", id)
+	shell := []string{"quipu backup", "export QUIPU_STORE=postgres QUIPU_POSTGRES_URL_FILE=" + urlFile[1] + "\nquipu backup"}
+	id := newClusterID(t, m.follow("2. Copy the data", shell...))
+	target := postgresAt(postgres.Config{URL: pg.URL, Schema: "quipu"})
+	second := target.startCluster(t, 3, 16, "--expected-cluster", id)
+	comparison := m.follow("3. Start the new cluster", "quipu serve", "true", "a:8081", second.nodes[0].httpAddr)
+	checkContains(t, comparison, "equal")
 	m.redirect(&second.cluster)
 	load.waitForProgress()
 	checkEarlierState()
@@ -134,15 +139,29 @@ func (m *mover) stopWrites() {
 	nodes := m.current.nodes
 	for i, n := range nodes {
 		if i == len(nodes)-1 {
+			m.checkWritableNodeIsFound(n)
 			m.lossy.Store(true)
 		}
 		n.addEventually("restarts", rand.Text()) // the read-only nodes still commit for the others
 		n.stop()
 		n.start("--read-only")
 	}
-	waitUntil(m.t, "all nodes to report read-only", func() bool {
-		return strings.Count(m.follow("1. Stop the writes"), ": read-only\n") == len(nodes)
+	m.waitForReadOnlyNodes(len(nodes))
+}
+
+// waitForReadOnlyNodes waits until the first node lists that many nodes as read-only.
+func (m *mover) waitForReadOnlyNodes(want int) {
+	waitUntil(m.t, "the node list to show the read-only nodes", func() bool {
+		return strings.Count(m.current.nodes[0].mustRun("node", "list"), "alive, read-only") == want
 	})
+}
+
+// checkWritableNodeIsFound checks that the final backup refuses while only one node accepts writes.
+func (m *mover) checkWritableNodeIsFound(missed *server) {
+	m.waitForReadOnlyNodes(len(m.current.nodes) - 1)
+	script := "! quipu backup final.tar --final && test ! -e final.tar"
+	output := runGuideScript(m.t, script, "QUIPU_SERVER="+m.current.nodes[0].httpAddr)
+	checkContains(m.t, output, "would lack: "+missed.name+";")
 }
 
 // redirect sends the clients to a cluster, and stops the previous one.

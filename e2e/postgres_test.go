@@ -3,13 +3,17 @@
 package e2e
 
 import (
+	"fmt"
 	"net/http"
 	"os"
 	"path/filepath"
+	"strconv"
 	"strings"
 	"testing"
+	"time"
 
 	quipuclient "github.com/quipudb/quipu/clients/go/client"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/tablestore/postgres"
 	"github.com/quipudb/quipu/internal/tablestore/postgres/postgrestest"
 )
@@ -107,4 +111,35 @@ func TestPostgresStartsLate(t *testing.T) {
 		t.Errorf("the output has the password:\n%s", output)
 	}
 	checkContains(t, output, "postgres/postgres/quipu")
+}
+
+// TestErasureSharesRoundTrips erases a subject that has one event, among 300 days of metrics.
+func TestErasureSharesRoundTrips(t *testing.T) {
+	n := tableStores["postgres"](t).startCluster(t, 1, 1).nodes[0]
+	events := []quipu.Event{{Name: "m0", Subject: new("bob")}}
+	for i := range 300 {
+		at := time.Now().AddDate(0, 0, -i%30)
+		events = append(events, quipu.Event{Name: fmt.Sprint("m", i/30), Subject: new("ann"), Time: at})
+	}
+	c := newStrictClient(t, n, quipu.DefaultTenant)
+	if _, err := c.SendEvents(t.Context(), events...); err != nil {
+		t.Fatal(err)
+	}
+	reads := func() int {
+		const series = `quipu_database_calls_total\{call="read_head"\}`
+		count, _ := strconv.Atoi(submatches(series+` (\d+)`, n.waitForSamples(series+".*"))[0])
+		return count
+	}
+	before := reads()
+	n.mustRun("usage", "erase", "bob", "--yes")
+	// On a busy machine, fewer listings overlap. One after another, they take 332 reads.
+	got := reads() - before
+	t.Logf("%d reads", got)
+	if got > 150 {
+		t.Errorf("the erasure took %d reads", got)
+	}
+	report, err := c.Usage(t.Context(), quipuclient.UsageQuery{Name: "m0", Step: "total", By: []string{"subject"}})
+	if err != nil || len(report.Rows) != 1 || report.Rows[0].Subject != "ann" {
+		t.Errorf("got %+v, %v; want only ann", report.Rows, err)
+	}
 }

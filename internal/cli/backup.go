@@ -10,6 +10,8 @@ import (
 	"net/http"
 	"os"
 	"path/filepath"
+	"slices"
+	"strings"
 	"time"
 
 	"github.com/quipudb/quipu/clients/go/client"
@@ -23,6 +25,8 @@ type backupCmd struct {
 	Dir  string `help:"Add a dated, verified backup to this directory, instead of FILE." placeholder:"DIR"`
 	Keep int    `help:"With --dir: delete all but this many of the cluster's backups (default: keep all)." placeholder:"N"`
 	List bool   `help:"With --dir: print its backups, oldest first, without contacting a server."`
+
+	Final bool `help:"Refuse unless every node that responds is read-only, as before a move."`
 
 	Cluster      string        `help:"Accept or list only backups of the cluster with this ID." env:"QUIPU_CLUSTER" placeholder:"ID"`
 	StallTimeout time.Duration `help:"Give up on a server that sends nothing for this long." default:"10m"`
@@ -59,7 +63,46 @@ func (c *backupCmd) Run(ctx context.Context) error {
 	if err := c.checkSameCluster(ctx, clients); err != nil {
 		return err
 	}
+	if c.Final {
+		if err := c.checkWritesStopped(ctx, clients); err != nil {
+			return c.endpoint().explain(err)
+		}
+	}
 	return c.endpoint().explain(c.backUpFromAny(ctx, clients))
+}
+
+// checkWritesStopped returns an error if any server knows of a live node that accepts writes. It warns of the
+// nodes that are down.
+func (c *backupCmd) checkWritesStopped(ctx context.Context, clients []*client.Client) error {
+	var writable, silent []string
+	var failures []error
+	for _, cl := range clients {
+		var list wire.Nodes
+		if err := c.call(ctx, cl, http.MethodGet, "/v1/nodes", &list); err != nil {
+			failures = append(failures, err)
+		}
+		for _, n := range list.Nodes {
+			if n.State != "alive" {
+				silent = append(silent, n.Name)
+			} else if !n.ReadOnly {
+				writable = append(writable, n.Name)
+			}
+		}
+	}
+	join := func(names []string) string {
+		return strings.Join(slices.Compact(slices.Sorted(slices.Values(names))), ", ")
+	}
+	switch {
+	case len(failures) == len(clients):
+		return errors.Join(failures...)
+	case len(writable) > 0:
+		return fmt.Errorf("these nodes accept writes that the backup would lack: %s; restart them with --read-only",
+			join(writable))
+	case len(silent) > 0:
+		fmt.Fprintf(os.Stderr, "warning: these nodes do not respond, and must not start without --read-only: %s\n",
+			join(silent))
+	}
+	return nil
 }
 
 // checkSameCluster returns an error if the servers that respond belong to different clusters.

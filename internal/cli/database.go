@@ -13,6 +13,7 @@ import (
 
 	"github.com/quipudb/quipu/internal/network/tlsconfig"
 	"github.com/quipudb/quipu/internal/node"
+	"github.com/quipudb/quipu/internal/tablestore"
 	"github.com/quipudb/quipu/internal/tablestore/bigtable"
 	"github.com/quipudb/quipu/internal/tablestore/cassandra"
 	"github.com/quipudb/quipu/internal/tablestore/postgres"
@@ -284,6 +285,7 @@ func (c *storeInitCmd) Run(ctx context.Context) error {
 
 type storeCheckCmd struct {
 	databaseFlags
+	Empty   bool          `help:"Check only that no node has used the store, so that it accepts a restore."`
 	Timeout time.Duration `help:"Time limit for the command." default:"1m"`
 }
 
@@ -295,6 +297,9 @@ func (c *storeCheckCmd) Run(ctx context.Context) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, c.Timeout)
 	defer cancel()
+	if c.Empty {
+		return checkEmpty(ctx, db)
+	}
 	findings, err := db.check(ctx)
 	if err != nil {
 		return err
@@ -306,5 +311,18 @@ func (c *storeCheckCmd) Run(ctx context.Context) error {
 		return fmt.Errorf("%s may not meet Quipu's requirements", db.Location)
 	}
 	fmt.Printf("%s meets Quipu's requirements\n", db.Location)
+	return nil
+}
+
+func checkEmpty(ctx context.Context, db *database) error {
+	t, err := db.Open(ctx)
+	if err != nil {
+		return err
+	}
+	defer t.Close()
+	if err := tablestore.CheckEmpty(ctx, t); err != nil {
+		return fmt.Errorf("%s: %w", db.Location, err)
+	}
+	fmt.Printf("%s is empty, and accepts a restore\n", db.Location)
 	return nil
 }

@@ -109,13 +109,21 @@ type restorer struct {
 // begin takes the lock, so that no node starts on the empty store if the restore fails early. If
 // the store is not empty, it writes nothing.
 func (r *restorer) begin(ctx context.Context) error {
-	for shard := range r.db.Layout().Shards {
-		if _, err := r.unusedEpoch(ctx, shard); err != nil {
-			return err
-		}
+	if err := CheckEmpty(ctx, r.db); err != nil {
+		return err
 	}
 	_, err := r.acquire(ctx, lockShard)
 	return err
+}
+
+// CheckEmpty returns nil if [Restore] would accept the store. It changes nothing.
+func CheckEmpty(ctx context.Context, db table.Table) error {
+	for shard := range db.Layout().Shards {
+		if _, err := unusedEpoch(ctx, db, shard); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 func readHead(ctx context.Context, heads table.Heads, shard int) (table.Head, error) {
@@ -125,8 +133,8 @@ func readHead(ctx context.Context, heads table.Heads, shard int) (table.Head, er
 }
 
 // unusedEpoch returns the epoch of a shard that only restores have acquired.
-func (r *restorer) unusedEpoch(ctx context.Context, shard int) (uint64, error) {
-	head, err := readHead(ctx, r.db, shard)
+func unusedEpoch(ctx context.Context, heads table.Heads, shard int) (uint64, error) {
+	head, err := readHead(ctx, heads, shard)
 	if err == nil && head.Epoch > 0 && string(head.Owner) != restoreOwner {
 		err = errNotEmpty
 	}
@@ -138,7 +146,7 @@ func (r *restorer) unusedEpoch(ctx context.Context, shard int) (uint64, error) {
 func (r *restorer) acquire(ctx context.Context, shard int) (*ring.Ring, error) {
 	ctx, cancel := context.WithTimeout(ctx, restoreHeadTimeout)
 	defer cancel()
-	epoch, err := r.unusedEpoch(ctx, shard)
+	epoch, err := unusedEpoch(ctx, r.db, shard)
 	if err == nil && r.lock != nil {
 		err = r.lock.ConfirmTakeover(ctx)
 	}
