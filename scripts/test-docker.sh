@@ -20,6 +20,8 @@ cleanup() {
 	set +e
 	[ $status -eq 0 ] || { docker-compose logs --tail 20; tail -20 "$work/log"; } >&2
 	docker-compose down -v -t 5 >/dev/null 2>&1
+	[ ! -e "$work/proxy.pid" ] || kill "$(cat "$work/proxy.pid")"
+	scripts/postgres.sh stop "$work/postgres"
 	[ -z "$engine" ] || { kill "$engine" && wait "$engine"; } 2>/dev/null
 	umount "$work/data" 2>/dev/null # dockerd bind-mounts its data root
 	ip netns del "$netns"
@@ -109,4 +111,17 @@ scripts/docker.sh up
 QUIPU_TOKEN=$token wait_until "the balancer is ready" public get hits
 QUIPU_TOKEN=$token expect 7 public get hits
 expect 1 exit_code public get hits
+echo "the counters can be in PostgreSQL"
+scripts/docker.sh down
+database=$(in_netns scripts/postgres.sh start "$work/postgres")
+# The server listens only on the loopback address, so a proxy leads the containers to it.
+gateway=$(in_netns ip -4 -o address show docker0 | grep -oP 'inet \K[0-9.]+')
+printf 'listen postgres\n bind %s:5432\n server s %s\n' "$gateway" "$database" >"$work/proxy.cfg"
+in_netns haproxy -q -D -f "$work/proxy.cfg" -p "$work/proxy.pid"
+export COMPOSE_FILE=compose.yaml:deploy/docker/compose.postgres.yaml
+QUIPU_POSTGRES_URL=$(sed "s/$database/$gateway/" "$work/postgres/url")
+export QUIPU_POSTGRES_URL
+docker-compose run --rm -T n1 store init
+scripts/docker.sh up
+expect 3 quipu add hits 3
 echo "ok"
