@@ -49,8 +49,8 @@ func TestMoveToPostgresAndBack(t *testing.T) {
 	}
 	checkContains(t, m.follow("1. Stop the writes", urlFile...), "is empty")
 	m.stopWrites()
-	shell := []string{"quipu backup", "export QUIPU_STORE=postgres QUIPU_POSTGRES_URL_FILE=" + urlFile[1] + "\nquipu backup"}
-	id := newClusterID(t, m.follow("2. Copy the data", shell...))
+	variables := "export QUIPU_STORE=postgres QUIPU_POSTGRES_URL_FILE=" + urlFile[1] + "\n" // those of step 1
+	id := newClusterID(t, m.follow("2. Copy the data", "quipu backup", variables+"quipu backup"))
 	target := postgresAt(postgres.Config{URL: pg.URL, Schema: "quipu"})
 	second := target.startCluster(t, 3, 16, "--expected-cluster", id)
 	comparison := m.follow("3. Start the new cluster", "quipu serve", "true", "a:8081", second.nodes[0].httpAddr)

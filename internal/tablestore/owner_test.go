@@ -505,14 +505,15 @@ func TestFailoverLosesUnacknowledgedCommit(t *testing.T) {
 		shard := a.owned()[0]
 		a.wantAdd(shard, 1)
 
-		// Another database produces the state of a longer ring.
-		other := tabletest.NewMemory(table.Layout{Shards: 1}).Connect(nil)
-		longer := must(ring.Acquire(c.Context(), other, 0, 0, nil))
+		// A copy of the head gets more records.
+		head := must(c.db.Connect(nil).ReadHead(c.Context(), shard))
+		copied := tabletest.NewMemory(table.Layout{Shards: 1})
+		copied.SetHead(0, head)
+		longer := must(ring.Acquire(c.Context(), copied.Connect(nil), 0, head.Epoch, nil))
 		for range 100 {
 			must(0, longer.Append(c.Context(), []byte("record")))
 		}
-		head := must(c.db.Connect(nil).ReadHead(c.Context(), shard))
-		head.State = must(other.ReadHead(c.Context(), 0)).State
+		head.State = must(copied.Connect(nil).ReadHead(c.Context(), 0)).State
 		c.db.ShowUnreplicated(shard, head)
 		time.Sleep(2 * settleTime)
 		c.db.FailOver()

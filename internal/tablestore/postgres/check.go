@@ -37,8 +37,8 @@ func Check(ctx context.Context, cfg Config) ([]table.Finding, error) {
 	p := pools[0]
 
 	var fsync, fullPageWrites, autovacuum, synchronous, hasStandby bool
-	settings := statement{sql: selectSettings, scan: []any{&fsync, &fullPageWrites, &autovacuum, &synchronous, &hasStandby}}
-	if _, err := p.run(ctx, settings); err != nil {
+	settings := []any{&fsync, &fullPageWrites, &autovacuum, &synchronous, &hasStandby}
+	if _, err := p.run(ctx, statement{sql: selectSettings, scan: settings}); err != nil {
 		remedy := "check the connection string, and that one of its hosts accepts writes"
 		return []table.Finding{{Problem: err.Error(), Remedy: remedy}}, nil
 	}

@@ -45,7 +45,7 @@ func (c Config) Location() (string, error) {
 	return cmp.Or(parsed.ConnConfig.Database, parsed.ConnConfig.User) + "/" + c.Schema, nil
 }
 
-// parse returns the settings of a pool. They keep no state in a session, so that they suit PgBouncer's transaction mode.
+// parse returns the settings of a pool. They keep no state in a session, which PgBouncer would lose.
 func (c Config) parse() (*pgxpool.Config, error) {
 	switch {
 	case !schemaPattern.MatchString(c.Schema):

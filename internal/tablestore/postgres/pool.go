@@ -189,7 +189,8 @@ const (
 // hasCode reports whether the server has sent an error whose code starts with one of the prefixes.
 func hasCode(err error, prefixes ...string) bool {
 	serverErr, ok := errors.AsType[*pgconn.PgError](err)
-	return ok && slices.ContainsFunc(prefixes, func(prefix string) bool { return strings.HasPrefix(serverErr.Code, prefix) })
+	matches := func(prefix string) bool { return strings.HasPrefix(serverErr.Code, prefix) }
+	return ok && slices.ContainsFunc(prefixes, matches)
 }
 
 // classify makes err match table.ErrUnavailable, unless it needs a change of the credentials or the schema.

@@ -79,7 +79,8 @@ func (s *storedLayout) check(cfg Config) (table.Layout, error) {
 
 // selectMissingGrant returns one privilege that the role lacks, if any.
 const selectMissingGrant = `select privilege || ' on ' || $1::text || '.' || name, current_user::text
-from unnest('{heads,slots,blobs,heartbeats}'::text[]) as name, unnest('{SELECT,INSERT,UPDATE,DELETE}'::text[]) as privilege
+from unnest('{heads,slots,blobs,heartbeats}'::text[]) as name,
+	unnest('{SELECT,INSERT,UPDATE,DELETE}'::text[]) as privilege
 where not has_table_privilege(quote_ident($1) || '.' || name, privilege) limit 1`
 
 // checkSchema returns the layout, if a node can use the schema.
@@ -91,7 +92,8 @@ func checkSchema(ctx context.Context, p *pool) (table.Layout, error) {
 	rows, err := p.run(ctx, statement{sql: selectLayout, args: []any{name}, scan: stored.columns()})
 	switch {
 	case hasCode(err, codeUndefinedTable), err == nil && rows == 0:
-		return table.Layout{}, table.Finding{Problem: "schema " + name + " is not initialized", Remedy: "run quipu store init"}
+		problem := fmt.Sprintf("schema %s is not initialized", name)
+		return table.Layout{}, table.Finding{Problem: problem, Remedy: "run quipu store init"}
 	case hasCode(err, codeDenied):
 		return table.Layout{}, table.Finding{Problem: err.Error(), Remedy: grant}
 	case err != nil:

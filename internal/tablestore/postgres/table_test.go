@@ -65,7 +65,7 @@ func runSuites(t *testing.T, newConfig func() postgres.Config) {
 	})
 }
 
-// startPgBouncer returns the address of a pooler in transaction mode. It gives each transaction another of its sessions.
+// startPgBouncer returns the address of a pooler in transaction mode. Each transaction gets another session.
 func startPgBouncer(t *testing.T, s *postgrestest.Server) string {
 	port, err := freeport.Block(1)
 	must(t, err)
