@@ -195,8 +195,11 @@ func (t *Transport) retry(ctx context.Context, gate *gate, pending []*Entry, att
 	deadline := time.Now().Add(t.config.Timeout) // a context would cost every call a second timer
 	for n := 1; ; n++ {
 		if err := gate.enter(ctx, deadline, n > 1); err != nil {
-			if n == 1 {
-				record(pending, reply{err: neverSent(err, gate.lastFailure(t.rotation.at(position)))})
+			if n == 1 { // later, each entry keeps the error of its last attempt
+				unsent := neverSent(err, gate.lastFailure(t.rotation.at(position)))
+				for _, e := range pending {
+					e.Err = unsent
+				}
 			}
 			return err
 		}
