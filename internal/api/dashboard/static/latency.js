@@ -33,7 +33,8 @@ export function bucketOf({unitMs}, {le, above}, requests) {
  */
 export function percentile95({buckets, observed}) {
   const bucketed = buckets.reduce((sum, {requests}) => sum + requests, 0n);
-  const all = observed > bucketed ? observed : bucketed;
+  const withoutBucket = observed > bucketed ? observed - bucketed : 0n;
+  const all = bucketed + withoutBucket;
   const atMostMs = firstBound(buckets, 'atMostMs', (a, b) => a - b, requests => 100n * requests >= 95n * all);
   if (atMostMs !== undefined) return {atMostMs};
   const aboveMs = firstBound(buckets, 'aboveMs', (a, b) => b - a, requests => 100n * requests > 5n * all);

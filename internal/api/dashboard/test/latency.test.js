@@ -32,7 +32,10 @@ for (const [name, tallies, want] of [
 
 test('the 95th percentile of random requests is never too low, and tight with one set of bounds', () => {
   let seed = 1;
-  const random = n => (seed = seed * 48271 % 2147483647) % n;
+  const random = n => {
+    seed = seed * 48271 % 2147483647;
+    return seed % n;
+  };
   const boundSets = [[10, 50, 250, 1000], [25, 500, 1000], [1000]];
   for (let round = 0; round < 500; round++) {
     const choices = round % 2 ? boundSets.length : 1;
