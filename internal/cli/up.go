@@ -198,6 +198,9 @@ func (c *upCmd) changedSettings(s *supervisor.Status, variables map[string]strin
 	}
 	compare("balancer", balancer, c.LB)
 	compare("failure detection", s.Detection, c.Detect)
+	if c.Debug != "" {
+		compare("debugger", cmp.Or(s.DebugAddr, "none"), c.Debug)
+	}
 
 	// The port flags give the ports of the load balancer or of node n1, which may have been removed.
 	hasN1 := s.Nodes[0].Name == "n1"

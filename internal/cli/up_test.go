@@ -136,6 +136,7 @@ func TestUpChangedSettings(t *testing.T) {
 			"nodes 3, not 5; balancer haproxy, not nginx; HTTP port 8080, not 81; Redis protocol port 6380, not 82",
 		},
 		{upCmd{Nodes: 2, LB: "haproxy"}, "quipu node remove n3 --server http://127.0.0.1:8080\n  quipu down"},
+		{upCmd{LB: "haproxy", Debug: "127.0.0.1:40000"}, "debugger none, not 127.0.0.1:40000"},
 		{upCmd{Nodes: -1, LB: "haproxy"}, "nodes 3, not -1"},
 		{upCmd{LB: "haproxy", detectFlags: detectFlags{Detect: "etcd"}}, "failure detection membership, not etcd"},
 	} {

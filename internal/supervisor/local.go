@@ -137,7 +137,7 @@ func (l LocalCluster) Config() (Config, error) {
 		return Config{}, err
 	}
 
-	cfg := Config{Dir: l.Dir, Database: l.Database}
+	cfg := Config{Dir: l.Dir, Database: l.Database, DebugAddr: l.Debug}
 	for _, name := range nodes {
 		cfg.Nodes = append(cfg.Nodes, l.nodeProgram(name, http[name], resp[name], peer, advertised, memoryFlags))
 	}

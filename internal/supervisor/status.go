@@ -37,6 +37,8 @@ type Status struct {
 	Database string `json:"database,omitempty"`
 	// Detection is the failure detection backend: membership, etcd or zookeeper.
 	Detection string `json:"detection"`
+	// DebugAddr is [Config.DebugAddr].
+	DebugAddr string `json:"debugAddr,omitempty"`
 	// Variables is [Config.Variables].
 	Variables map[string]string `json:"variables,omitempty"`
 	// HTTP and RESP are the client addresses: the load balancer's, or else the first node's.

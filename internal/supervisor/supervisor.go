@@ -63,6 +63,8 @@ type Config struct {
 	// Detection names the nodes' failure detector. The default is detection.Membership. The supervisor
 	// reads the detector's verdicts from the node list, and never contacts etcd or ZooKeeper.
 	Detection string
+	// DebugAddr is the address of the debugger that runs the first node, if any.
+	DebugAddr string
 	// Variables holds a digest of each of the nodes' environment variables, with which quipu up notices new settings.
 	Variables map[string]string
 	// OnEvent, if not nil, is called for each event, never concurrently. It must not wait for the
@@ -192,6 +194,7 @@ func (s *Supervisor) initialStatus() Status {
 		State:     StateStarting,
 		Database:  s.cfg.Database,
 		Detection: s.cfg.Detection,
+		DebugAddr: s.cfg.DebugAddr,
 		Variables: s.cfg.Variables,
 	}
 	prev, err := ReadStatus(s.cfg.Dir)
