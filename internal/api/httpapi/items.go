@@ -104,7 +104,11 @@ func (a batchAPI) handleCountTenantItems(w http.ResponseWriter, r *http.Request)
 	if err != nil {
 		return err
 	}
-	return writeRawJSON(w, http.StatusOK, []byte(`{"count":`+strconv.FormatInt(res.Value.Floor(), 10)+`}`))
+	count := strconv.FormatInt(res.Value.Floor(), 10)
+	if wantsQuotedInts(r) {
+		count = strconv.Quote(count)
+	}
+	return writeRawJSON(w, http.StatusOK, []byte(`{"count":`+count+`}`))
 }
 
 // itemJSON is one element of the body of POST /items. Unlike the /v1 routes, that route ignores the case

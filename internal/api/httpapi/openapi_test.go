@@ -196,20 +196,31 @@ func fullConfig(t *testing.T) Config {
 // newFullAPI returns a handler with all documented routes enabled, and its OpenAPI document and schemas.
 func newFullAPI(t *testing.T) (http.Handler, *huma.OpenAPI, huma.Registry) {
 	t.Helper()
+	return newFullAPIWithForm(t, false)
+}
+
+// newFullAPIWithForm is like newFullAPI. If withStrings is true, the document describes amounts as strings.
+func newFullAPIWithForm(t *testing.T, withStrings bool) (http.Handler, *huma.OpenAPI, huma.Registry) {
+	t.Helper()
 	s, err := New(fullConfig(t))
 	if err != nil {
 		t.Fatal(err)
 	}
 	// The server keeps only the encoded document, so rebuild it in the form that huma validates
 	// against.
-	doc := buildOpenAPI(s.routeTable(), false, false)
+	doc := buildOpenAPI(s.routeTable(), false, withStrings)
 	return s.Handler(), doc, doc.Components.Schemas
 }
 
 // TestDocumentedRoutes checks that every route has an example, and that its success and error
-// responses conform to the OpenAPI document.
+// responses conform to both forms of the OpenAPI document.
 func TestDocumentedRoutes(t *testing.T) {
-	h, doc, registry := newFullAPI(t)
+	t.Run("numbers", func(t *testing.T) { testDocumentedRoutes(t, false) })
+	t.Run("strings", func(t *testing.T) { testDocumentedRoutes(t, true) })
+}
+
+func testDocumentedRoutes(t *testing.T, withStrings bool) {
+	h, doc, registry := newFullAPIWithForm(t, withStrings)
 	// These operations run first because later examples depend on the state they create.
 	order := []string{
 		"addToCounter", "resetCounter", "setCounter", "getCounter", "addItems", "addItem",
@@ -252,24 +263,35 @@ func TestDocumentedRoutes(t *testing.T) {
 		if c != nil && c.Schema.Type == huma.TypeObject && id != "openapi" {
 			t.Errorf("%s: the response schema is an untyped object, want a named schema", id)
 		}
-		if example.body != "" {
+		if example.body != "" && !withStrings {
 			checkSchema(t, registry, op.RequestBody.Content["application/json"].Schema,
 				huma.ModeWriteToServer, id+": the example", example.body)
 		}
-		status, body, header := doRequest(h, op.Method, example.path, example.body)
+		status, body, header := doRequest(h, op.Method, withInt64Param(op, example.path), example.body)
 		if status != http.StatusOK {
 			t.Errorf("%s: got %d %s, want 200", id, status, body)
 		}
 		checkResponse(t, registry, op, status, body, header)
 		if example.invalid != "" {
 			path, requestBody, _ := strings.Cut(example.invalid, " ")
-			status, body, header := doRequest(h, op.Method, path, requestBody)
+			status, body, header := doRequest(h, op.Method, withInt64Param(op, path), requestBody)
 			if status < 400 {
 				t.Errorf("%s %s: got status %d, want an error", id, example.invalid, status)
 			}
 			checkResponse(t, registry, op, status, body, header)
 		}
 	}
+}
+
+// withInt64Param adds int64=string to the query of target if op requires it.
+func withInt64Param(op *huma.Operation, target string) string {
+	if !slices.ContainsFunc(op.Parameters, func(p *huma.Param) bool { return p.Name == int64Param.name }) {
+		return target
+	}
+	if strings.Contains(target, "?") {
+		return target + "&int64=string"
+	}
+	return target + "?int64=string"
 }
 
 // checkResponse validates a response against the OpenAPI description of op.
