@@ -26,7 +26,7 @@ INEXPRESSIBLE = [
     r"(from|to|before) is not the start of a whole|before must be after 1970 and in the past",  # depend on the time zone and clock
     r"limit cannot be combined with top or format=csv|cursor requires the parameter limit",  # relate two parameters
     r"subject must be 1 to 200 bytes",  # maxLength counts characters, but the limit is in bytes
-    r'label cannot select a subject|labels must not have the name "subject"',  # a pattern cannot exclude one word
+    r'label cannot select (a subject|by le)|labels must not have the name "subject"',  # a pattern cannot exclude one word
     r"step must be day or longer for a set|kind is required, because",  # depend on the stored history
     r"minutes are kept only",  # relates the step to the name, the labels and the clock
     r"id must be 1 to 512 bytes|labels make the series name \d+ bytes long",  # limits in bytes, of several fields
