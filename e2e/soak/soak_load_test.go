@@ -8,6 +8,7 @@ import (
 	"io"
 	"math/rand/v2"
 	"net/http"
+	"net/http/httputil"
 	"regexp"
 	"slices"
 	"strconv"
@@ -75,20 +76,28 @@ type soakTransport struct {
 func (st *soakTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 	start := time.Now()
 	resp, err := st.Transport.RoundTrip(r)
+	failure := err
+	if err == nil && r.Method == http.MethodGet && resp.StatusCode != http.StatusOK {
+		failure = describeFailure(resp)
+	}
 	st.mu.Lock()
 	defer st.mu.Unlock()
 	if elapsed := time.Since(start); elapsed > st.longest {
 		st.longest, st.request = elapsed, r.Method+" "+r.URL.Path
 	}
-	if r.Method == http.MethodGet && !st.inFault && start.After(st.lastFaultEnd) {
-		if err != nil {
-			st.failedListings = append(st.failedListings, fmt.Sprintf("%s %s: %v", start.Format(time.TimeOnly), r.URL, err))
-		} else if resp.StatusCode != http.StatusOK {
-			st.failedListings = append(st.failedListings,
-				fmt.Sprintf("%s %s: %s", start.Format(time.TimeOnly), r.URL, resp.Status))
-		}
+	if failure != nil && r.Method == http.MethodGet && !st.inFault && start.After(st.lastFaultEnd) {
+		st.failedListings = append(st.failedListings, fmt.Sprintf("%s %s: %v", start.Format(time.TimeOnly), r.URL, failure))
 	}
 	return resp, err
+}
+
+// describeFailure returns an error with the status, header and body of resp. The body can still be read afterwards.
+func describeFailure(resp *http.Response) error {
+	dump, err := httputil.DumpResponse(resp, true /* body */)
+	if err != nil {
+		return fmt.Errorf("%s: %w", resp.Status, err)
+	}
+	return fmt.Errorf("%q", dump)
 }
 
 func (st *soakTransport) setInFault(inFault bool) {
