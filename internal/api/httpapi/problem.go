@@ -135,7 +135,7 @@ func newProblem(err error) *problem {
 	}
 	e := store.AsError(err)
 	status := statusOf(e.Code)
-	if e == errBodyTimeout {
+	if e == errBodyIncomplete {
 		status = http.StatusRequestTimeout // a 5xx would make a load balancer blame the node for a slow client
 	}
 	p := statusProblem(status, quipu.ProblemPrefix+e.Code.String(), e.Error())

@@ -21,11 +21,12 @@ import (
 	"github.com/quipudb/quipu/internal/wire"
 )
 
-// errBodyTimeout means that the body did not arrive within Config.ReadTimeout. The client may retry.
-var errBodyTimeout = &quipu.Error{
+// errBodyIncomplete means that the body did not arrive within Config.ReadTimeout, or that the connection ended first.
+// The client may retry.
+var errBodyIncomplete = &quipu.Error{
 	Code:    quipu.CodeDeadline,
 	Field:   "body",
-	Message: "timed out reading the body; nothing was applied",
+	Message: "the body timed out or was cut off; nothing was applied",
 }
 
 var errBodyTooLarge = &quipu.Error{
@@ -52,6 +53,11 @@ func readRawBody(w http.ResponseWriter, r *http.Request, length int64) ([]byte, 
 	}
 	if err == nil {
 		account.BodyRead(len(body))
+	}
+	// net/http cancels the request if reading from the connection fails. Its error may not show that: a timeout at the
+	// end of a chunked body looks like a malformed trailer.
+	if errors.Is(err, quipu.ErrInvalid) && r.Context().Err() != nil {
+		return body, errBodyIncomplete
 	}
 	return body, err
 }
@@ -96,7 +102,7 @@ func bodyError(err error) error {
 	case errors.As(err, &tooLarge):
 		return errBodyTooLarge
 	case errors.Is(err, os.ErrDeadlineExceeded):
-		return errBodyTimeout
+		return errBodyIncomplete
 	default:
 		return quipu.Invalid("body", "cannot be read: %v", err)
 	}

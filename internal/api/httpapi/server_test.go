@@ -3,6 +3,7 @@ package httpapi
 import (
 	"bufio"
 	"context"
+	"crypto/tls"
 	"errors"
 	"fmt"
 	"io"
@@ -17,6 +18,7 @@ import (
 	"github.com/quipudb/quipu/internal/store"
 	"github.com/quipudb/quipu/internal/testutil/memstore"
 	"github.com/quipudb/quipu/internal/testutil/poll"
+	"github.com/quipudb/quipu/internal/testutil/testcert"
 )
 
 // startServer runs a server with an in-memory store on a loopback port until the test ends.
@@ -63,35 +65,82 @@ func dial(t *testing.T, addr string) net.Conn {
 	return c
 }
 
-// TestSlowRequests checks that an unfinished header closes the connection, and that an unfinished body
-// gets a retryable 408.
-func TestSlowRequests(t *testing.T) {
-	addr, _ := startServer(t, Config{ReadTimeout: 300 * time.Millisecond})
-	const header = "POST /v1/tenants/default/counters/c/add HTTP/1.1\r\nHost: x\r\n"
-	for _, row := range []struct {
-		name, send string
-		status     int // 0 if the server may close without a response
-	}{
-		{"header", header, 0},
-		{"body", header + "Content-Length: 100\r\n\r\n{", http.StatusRequestTimeout},
-	} {
-		c := dial(t, addr)
-		io.WriteString(c, row.send)
-		r, err := http.ReadResponse(bufio.NewReader(c), nil)
-		if row.status == 0 {
-			if err == nil && r.StatusCode < 400 || isTimeout(err) {
-				t.Errorf("%s: got %v, %v; want a closed connection or an error status", row.name, r, err)
+// shortReadTimeout is a Config.ReadTimeout for which a test can wait, but which a busy machine does not exceed.
+const shortReadTimeout = 2 * time.Second
+
+// TestSlowHeader checks that a header that times out gets no response, wherever it stops. After a 400, a client would
+// not retry its valid request.
+func TestSlowHeader(t *testing.T) {
+	t.Parallel()
+	const previous = "GET /health HTTP/1.1\r\nHost: localhost\r\n\r\n"
+	const header = "POST /v1/tenants/default/counters/c/add HTTP/1.1\r\nHost: localhost\r\n\r\n"
+	// An idle connection has a longer timeout, until net/http has seen this many bytes.
+	const minBytes = len("POST")
+	ca := testcert.NewAuthority(t)
+	for name, serverTLS := range map[string]*tls.Config{"plain": nil, "TLS": ca.ServerConfig(t)} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			addr, _ := startServer(t, Config{ReadTimeout: shortReadTimeout, TLS: serverTLS})
+			conns := make(map[string]net.Conn)
+			for n := minBytes; n < len(header); n++ {
+				for _, sent := range []string{header[:n], previous + header[:n]} {
+					c := dial(t, addr)
+					if serverTLS != nil {
+						cfg := ca.ClientConfig()
+						cfg.ServerName = "127.0.0.1"
+						c = tls.Client(c, cfg)
+					}
+					io.WriteString(c, sent)
+					conns[sent] = c
+				}
 			}
-			continue
-		}
-		if err != nil {
-			t.Errorf("%s: %v", row.name, err)
-			continue
-		}
-		body, _ := io.ReadAll(r.Body)
-		if r.StatusCode != row.status || !strings.Contains(string(body), `"retryable":true`) {
-			t.Errorf("%s: got %d %s, want a retryable %d", row.name, r.StatusCode, body, row.status)
-		}
+			for sent, c := range conns {
+				got, err := io.ReadAll(c)
+				if responses := strings.Count(string(got), "HTTP/1.1 "); responses > strings.Count(sent, previous) {
+					t.Errorf("%q: got %q, want no response to the unfinished header", sent, got)
+				}
+				if isTimeout(err) {
+					t.Errorf("%q: the server did not close the connection", sent)
+				}
+			}
+		})
+	}
+}
+
+// TestIncompleteBody checks that a body that times out or is cut off gets a retryable 408, wherever it stops.
+func TestIncompleteBody(t *testing.T) {
+	t.Parallel()
+	const header = "POST /v1/tenants/default/counters/c/add HTTP/1.1\r\nHost: localhost\r\n"
+	for name, stop := range map[string]func(net.Conn){
+		"timeout": func(net.Conn) {},
+		"cut off": func(c net.Conn) { c.(*net.TCPConn).CloseWrite() },
+	} {
+		t.Run(name, func(t *testing.T) {
+			addr, _ := startServer(t, Config{ReadTimeout: shortReadTimeout})
+			conns := make(map[string]net.Conn)
+			for framing, body := range map[string]string{
+				"Content-Length: 11":         `{"delta":1}`,
+				"Transfer-Encoding: chunked": "b\r\n" + `{"delta":1}` + "\r\n0\r\n\r\n",
+			} {
+				for n := range len(body) {
+					sent, c := header+framing+"\r\n\r\n"+body[:n], dial(t, addr)
+					io.WriteString(c, sent)
+					stop(c)
+					conns[sent] = c
+				}
+			}
+			for sent, c := range conns {
+				r, err := http.ReadResponse(bufio.NewReader(c), nil)
+				if err != nil {
+					t.Errorf("%q: %v", sent, err)
+					continue
+				}
+				body, _ := io.ReadAll(r.Body)
+				if r.StatusCode != http.StatusRequestTimeout || !strings.Contains(string(body), `"retryable":true`) {
+					t.Errorf("%q: got %d %s, want a retryable 408", sent, r.StatusCode, body)
+				}
+			}
+		})
 	}
 }
 

@@ -3,8 +3,11 @@ package httpconn
 import (
 	"context"
 	"crypto/tls"
+	"errors"
+	"io"
 	"net"
 	"net/http"
+	"os"
 	"sync"
 	"sync/atomic"
 
@@ -48,7 +51,9 @@ func Serve(server *http.Server, l net.Listener, cfg Config) error {
 	server.DisableGeneralOptionsHandler = true        // withAccount must see every request
 	server.MaxHeaderBytes = limit.HeaderBytes - 4<<10 // net/http allows an extra 4 KiB
 	server.ConnContext = func(ctx context.Context, nc net.Conn) context.Context {
-		return context.WithValue(ctx, connKey{}, unwrapConn(nc))
+		c := unwrapConn(nc)
+		c.outer = nc
+		return context.WithValue(ctx, connKey{}, c)
 	}
 	observe := server.ConnState
 	server.ConnState = func(nc net.Conn, state http.ConnState) {
@@ -121,6 +126,7 @@ func (l *listener) Accept() (net.Conn, error) {
 // conn is a connection or an HTTP/2 stream, with an account for one request at a time.
 type conn struct {
 	net.Conn
+	outer       io.Closer // what net/http serves: the conn itself, or TLS on top of it
 	group       *budget.Group
 	account     *budget.Account
 	bufferBytes int
@@ -163,6 +169,9 @@ func (c *conn) Read(p []byte) (int, error) {
 		return c.Conn.Read(p)
 	}
 	n, err := c.Conn.Read(p)
+	if errors.Is(err, os.ErrDeadlineExceeded) {
+		c.closeUnlessInRequest()
+	}
 	if n == 0 {
 		return n, err
 	}
@@ -186,6 +195,18 @@ func (c *conn) Read(p []byte) (int, error) {
 		return 0, net.ErrClosed
 	}
 	return n, err
+}
+
+// closeUnlessInRequest keeps net/http from answering a header that has timed out. It would parse the part of a line
+// that it has, and send a 400, so the client would not retry a valid request. Even a fast client meets that if it
+// first uses a pooled connection just as the timeout expires, because net/http reads the first header in two parts.
+func (c *conn) closeUnlessInRequest() {
+	c.mu.Lock()
+	inRequest := c.inRequest
+	c.mu.Unlock()
+	if !inRequest {
+		c.outer.Close()
+	}
 }
 
 // CloseWrite lets net/http deliver an error response to a client that is still sending.
