@@ -46,7 +46,7 @@ INTEGRATION_PACKAGES = ./e2e/telemetry ./e2e/clients ./e2e/faults ./e2e/database
 
 include scripts/long.mk
 
-.PHONY: help build install release docs version image-files up down log dev example simulate clean-data docker-up docker-down \
+.PHONY: help build install release store-release docs version image-files up down log dev example simulate clean-data docker-up docker-down \
 	test test-integration test-long lint vulncheck test-race test-docker sim torture mutants fuzz bench bench-record $(LONG_TARGETS)
 
 help:
@@ -64,6 +64,9 @@ install: ## Install quipu in Go's bin directory (~/go/bin, or GOBIN)
 
 release: ## Build archives for Linux and macOS, and the Python and npm packages, into dist/
 	@scripts/release.sh $(VERSION)
+
+store-release: ## Write the files of a new release, which later builds must read (RELEASE=X.Y.Z; needs root)
+	@scripts/store-release.sh "$(RELEASE)" -tags $(TAGS),integration
 
 docs: ## Build the documentation site into site/, and check its links (needs Python)
 	@scripts/python.sh scripts/docs/build_site.py

@@ -2,8 +2,6 @@ package process
 
 import (
 	"errors"
-	"flag"
-	"os"
 	"os/exec"
 	"path/filepath"
 	"strings"
@@ -13,10 +11,8 @@ import (
 	quipuclient "github.com/quipudb/quipu/clients/go/client"
 	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/e2e"
+	"github.com/quipudb/quipu/internal/testutil/repo"
 )
-
-var storeRelease = flag.String("store-release", "",
-	"write testdata/releases/`VERSION` before TestStoredReleases reads it")
 
 // releaseTime is the time on the nodes' clocks when they write and read a release's data, so that nothing has expired.
 var releaseTime = time.Date(2027, time.January, 15, 12, 0, 0, 0, time.UTC)
@@ -24,15 +20,11 @@ var releaseTime = time.Date(2027, time.January, 15, 12, 0, 0, 0, time.UTC)
 // TestStoredReleases checks that this build reads the data directory and the backups of every release.
 func TestStoredReleases(t *testing.T) {
 	t.Parallel()
-	if *storeRelease != "" {
-		writeRelease(t, filepath.Join("testdata/releases", *storeRelease))
-	}
-	releases, _ := filepath.Glob("testdata/releases/*")
+	releases, _ := filepath.Glob(repo.Path(t, "e2e/testdata/releases/*"))
 	if len(releases) == 0 {
 		t.Fatal("no stored release")
 	}
-	for _, release := range releases {
-		dir, _ := filepath.Abs(release)
+	for _, dir := range releases {
 		t.Run(filepath.Base(dir)+"/data directory", func(t *testing.T) {
 			s := e2e.NewServer(t)
 			runTar(t, "-xzf", dir+"/data.tar.gz", "-C", s.Dir, "--no-same-owner")
@@ -72,13 +64,11 @@ func startAtReleaseTime(s *e2e.Server) {
 	s.MustBeReady()
 }
 
-// writeRelease stores a data directory whose tenant "early" is in the state, and whose tenant
+// TestStoreRelease stores a data directory whose tenant "early" is in the state, and whose tenant
 // "late" is only in the log.
-func writeRelease(t *testing.T, dir string) {
-	dir, _ = filepath.Abs(dir)
-	if err := os.Mkdir(dir, 0o755); err != nil {
-		t.Fatal(err) // the data of a release must never be replaced
-	}
+func TestStoreRelease(t *testing.T) {
+	t.Parallel()
+	dir := repo.ReleaseOutput(t, "e2e")
 	s := e2e.NewServer(t)
 	startAtReleaseTime(s)
 	table := e2e.NewBigtable(t).StartCluster(t, 1, 2).Nodes[0]
