@@ -13,6 +13,7 @@ import (
 // TableCluster.
 type Cluster struct {
 	T        *testing.T
+	Binary   string // for the nodes of StartNode; see Server.Binary
 	Nodes    []*Server
 	JoinAddr string // peer address of the first node started by StartNode
 }
@@ -32,6 +33,7 @@ func StartLoopbackCluster(t *testing.T, size int, flags ...string) *Cluster {
 func (c *Cluster) StartNode(flags ...string) *Server {
 	c.T.Helper()
 	n := NewServer(c.T)
+	n.Binary = c.Binary
 	addr := FreeAddr(c.T)
 	n.Name = fmt.Sprint("n", len(c.Nodes)+1)
 	if len(c.Nodes) == 0 {

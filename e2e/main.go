@@ -1,6 +1,7 @@
 package e2e
 
 import (
+	"flag"
 	"fmt"
 	"math/rand/v2"
 	"os"
@@ -22,10 +23,18 @@ var Binary string
 var LongTier = repo.HasBuildTag("long")
 
 // Main builds the binary, runs the tests of a package, and exits. Each package calls it from its TestMain.
+//
+// The flag -binary selects an existing binary instead. Later releases use it to run this release's tests against their
+// own server, so it must not change.
 func Main(m *testing.M) {
+	flag.StringVar(&Binary, "binary", "", "absolute `path` of the quipu binary to test (default: build one)")
+	flag.Parse()
 	// The developer's shell may point the quipu command at a real cluster.
 	for _, name := range []string{"SERVER", "TENANT", "TOKEN", "TOKEN_FILE", "TLS_CA", "CLUSTER"} {
 		os.Unsetenv("QUIPU_" + name)
+	}
+	if Binary != "" {
+		os.Exit(testserver.Main(m))
 	}
 	dir, err := os.MkdirTemp("", "quipu-e2e-")
 	if err != nil {

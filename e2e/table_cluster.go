@@ -1,6 +1,7 @@
 package e2e
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"os"
@@ -21,6 +22,7 @@ import (
 // Database is an empty database for a table store.
 type Database struct {
 	Args, Env []string // the flags and the environment that select it
+	Binary    string   // for its commands and new nodes; see Server.Binary
 }
 
 // TableStores maps the name of each table store to a function that provides a database.
@@ -94,7 +96,8 @@ var LongTimeouts = []string{
 
 // Run runs a quipu store command and returns its output.
 func (db Database) Run(args ...string) (string, error) {
-	cmd := exec.Command(Binary, slices.Concat([]string{"store"}, args, []string{"--timeout", "5m"}, db.Args)...)
+	args = slices.Concat([]string{"store"}, args, []string{"--timeout", "5m"}, db.Args)
+	cmd := exec.Command(cmp.Or(db.Binary, Binary), args...)
 	cmd.Env = slices.Concat(cmd.Environ(), LongTimeouts, db.Env)
 	out, err := cmd.CombinedOutput()
 	return string(out), err
@@ -111,6 +114,7 @@ func (db Database) Init(t *testing.T, flags ...string) {
 // NewNode returns a node that uses the database and is not yet started. The flags override LongTimeouts.
 func (db Database) NewNode(t *testing.T, name string, flags ...string) *Server {
 	n := NewServer(t)
+	n.Binary = db.Binary
 	n.Name, n.Args = name, slices.Concat(db.Args, flags)
 	n.Env = slices.Concat(LongTimeouts, db.Env)
 	n.Client.Timeout = WaitTimeout
@@ -149,7 +153,7 @@ func (db Database) StartRestored(t *testing.T, backup string, shards int) *Serve
 
 // Restore runs quipu restore and returns its output.
 func (db Database) Restore(args ...string) (string, error) {
-	cmd := exec.Command(Binary, slices.Concat([]string{"restore"}, args, db.Args)...)
+	cmd := exec.Command(cmp.Or(db.Binary, Binary), slices.Concat([]string{"restore"}, args, db.Args)...)
 	cmd.Env = append(os.Environ(), db.Env...)
 	out, err := cmd.CombinedOutput()
 	return string(out), err

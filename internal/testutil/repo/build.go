@@ -23,7 +23,7 @@ func Binary(t testing.TB, extraTags ...string) string {
 // Build writes the program in dir, which is relative to the module root, to path. It uses the build
 // tags of the running test, so that the dependencies come from the build cache.
 func Build(path, dir string, extraTags ...string) error {
-	tags := strings.Join(append(buildTags(), extraTags...), ",")
+	tags := strings.Join(append(BuildTags(), extraTags...), ",")
 	// Unlike go build, go run keeps the linked program in the build cache, so that all test packages share one link.
 	// With -exec=cp, it copies the program instead of running it.
 	cmd := exec.Command("go", "run", "-buildvcs=false", "-ldflags=-s -w", "-tags="+tags, "-exec=cp",
@@ -35,9 +35,10 @@ func Build(path, dir string, extraTags ...string) error {
 }
 
 // HasBuildTag reports whether the running test was built with the tag.
-func HasBuildTag(tag string) bool { return slices.Contains(buildTags(), tag) }
+func HasBuildTag(tag string) bool { return slices.Contains(BuildTags(), tag) }
 
-func buildTags() []string {
+// BuildTags returns the tags with which the running test was built.
+func BuildTags() []string {
 	info, ok := debug.ReadBuildInfo()
 	if !ok {
 		return nil
