@@ -48,8 +48,18 @@ function select(roots) {
 
 const requests = select(REQUESTS);
 
-/** Widens the amounts of requests, because the client encodes them itself. */
+/** Returns a type that accepts any string. With `string & {}`, editors still suggest the known values. */
+function openEnum(values) {
+  const { factory } = ts;
+  const known = values.map((value) => factory.createLiteralTypeNode(factory.createStringLiteral(value)));
+  const string = factory.createKeywordTypeNode(ts.SyntaxKind.StringKeyword);
+  const other = factory.createIntersectionTypeNode([string, factory.createTypeLiteralNode([])]);
+  return factory.createUnionTypeNode([...known, other]);
+}
+
+/** Keeps the known values of open enums. Widens the amounts of requests, because the client encodes them itself. */
 function transform(schema, { path }) {
+  if (schema['x-extensible-enum']) return openEnum(schema['x-extensible-enum']);
   const isAmount = schema.type === 'string' && schema.pattern === components.schemas.Add.properties.delta.pattern;
   return isAmount && path.split('/')[3] in requests ? ts.factory.createTypeReferenceNode('Amount') : undefined;
 }

@@ -103,10 +103,10 @@ export interface components {
         EventResult: {
             /** @description Why the event was rejected. */
             detail?: string;
-            /** @enum {string} */
-            reason?: "conflict" | "too-old" | "too-new" | "closed" | "erased" | "wrong-kind" | "overflow" | "too-many-names";
-            /** @enum {string} */
-            status: "accepted" | "duplicate" | "rejected";
+            /** @description Known values: conflict, too-old, too-new, closed, erased, wrong-kind, overflow, too-many-names. */
+            reason?: "conflict" | "too-old" | "too-new" | "closed" | "erased" | "wrong-kind" | "overflow" | "too-many-names" | (string & {});
+            /** @description Known values: accepted, duplicate, rejected. */
+            status: "accepted" | "duplicate" | "rejected" | (string & {});
         };
         Items: {
             /** @description For a stale read, the age of the data in milliseconds, excluding network and disk delays. */
@@ -188,11 +188,8 @@ export interface components {
             detail?: string;
             /** @description The field, header or parameter that caused the error. */
             field?: string;
-            /**
-             * @description 'unknown' means that the request may have been applied.
-             * @enum {string}
-             */
-            outcome: "not_applied" | "unknown";
+            /** @description 'unknown' means that the request may have been applied. Known values: not_applied, unknown. */
+            outcome: "not_applied" | "unknown" | (string & {});
             quota?: components["schemas"]["QuotaStatus"];
             /** @description Why the event in field was rejected: duplicate, or the reason of an event's result. */
             reason?: string;
@@ -299,8 +296,8 @@ export interface components {
             settleBy: string;
             /** @description The corresponding real amount, or 0 until it is settled. */
             settled: string;
-            /** @enum {string} */
-            state: "open" | "expired" | "settled" | "canceled";
+            /** @description Known values: open, expired, settled, canceled. */
+            state: "open" | "expired" | "settled" | "canceled" | (string & {});
         };
         Reservations: {
             /** @description For a stale read, the age of the data in milliseconds, excluding network and disk delays. */
@@ -361,8 +358,8 @@ export interface components {
             memberExisted?: boolean;
             /** @description Like value, before the operation. */
             old: string;
-            /** @enum {string} */
-            outcome: "applied" | "not_applied" | "unknown";
+            /** @description Known values: applied, not_applied, unknown. */
+            outcome: "applied" | "not_applied" | "unknown" | (string & {});
             replayed: boolean;
             revision: string;
             ttlMs?: number;
@@ -393,13 +390,13 @@ export interface components {
              * @description Start of the range.
              */
             from: string;
-            /** @enum {string} */
-            kind: "counter" | "set";
+            /** @description Known values: counter, set. */
+            kind: "counter" | "set" | (string & {});
             name: string;
             /** @description Sorted by subject, period and labels, unless top is set. Periods without events are omitted. */
             rows: components["schemas"]["UsageRow"][];
-            /** @enum {string} */
-            step: "minute" | "hour" | "day" | "week" | "month" | "year" | "total";
+            /** @description Known values: minute, hour, day, week, month, year, total. */
+            step: "minute" | "hour" | "day" | "week" | "month" | "year" | "total" | (string & {});
             tenant: string;
             timeZone: string;
             /**

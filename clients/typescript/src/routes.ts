@@ -93,7 +93,7 @@ export function eventsRoute(path: string): Route<EventStatus> {
 }
 
 function decodeEvent({ status, reason, detail }: wire.EventResult): EventStatus | Failure {
-  if (status === 'accepted' || status === 'duplicate') return status;
+  if (status === 'accepted' || status === 'duplicate') return status as EventStatus;
   if (status !== 'rejected' || !reason) throw new TypeError('the event was neither counted nor rejected');
   return new Failure('refused', new NotAppliedError(reason, `the event was rejected: ${detail ?? reason}`));
 }

@@ -97,7 +97,9 @@ export interface AttachedEvent extends UsageEvent {
   id: string;
 }
 
-export interface UsageOptions extends CallOptions, Partial<Pick<wire.Usage, 'step' | 'kind'>> {
+export interface UsageOptions extends CallOptions {
+  step?: wire.Quota['step'];
+  kind?: 'counter' | 'set';
   /** The start of the range: a whole hour, or a date in the tenant's time zone such as `'2026-03-01'`. */
   from?: Date | string | undefined;
   /** The end of the range, which is exclusive. */

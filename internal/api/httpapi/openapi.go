@@ -40,6 +40,7 @@ func buildOpenAPI(routes []route, needsToken, withStrings bool) *huma.OpenAPI {
 				"They can be numbers or strings. /openapi.json describes them as numbers, which a client may round. " +
 				"/openapi.json?int64=string describes them as strings. " +
 				"Write other integers without a fraction or exponent. " +
+				"A later release may add fields to responses, and values to their enumerations. " +
 				"A request with the header " + clusterHeader + " fails with status 503 unless the node's cluster has that ID.",
 		},
 		Components: &huma.Components{Schemas: registry, SecuritySchemes: map[string]*huma.SecurityScheme{
@@ -66,6 +67,69 @@ func buildOpenAPI(routes []route, needsToken, withStrings bool) *huma.OpenAPI {
 		}
 	}
 	return doc
+}
+
+// openResponses lets the responses of doc have further fields and enum values. A client that is generated from doc then
+// accepts the responses of later releases. Tests validate responses without this step, so that they notice a field or
+// value that is not documented.
+//
+// Requests must stay strict, so no type may be part of both a request and a response.
+func openResponses(doc *huma.OpenAPI) {
+	open := func(s *huma.Schema) {
+		if s.AdditionalProperties == false {
+			s.AdditionalProperties = nil
+		}
+		if s.Enum != nil {
+			openEnum(s)
+		}
+	}
+	for _, op := range operationsOf(doc) {
+		for _, response := range op.Responses {
+			for _, body := range response.Content {
+				walkSchema(doc.Components.Schemas, body.Schema, open)
+			}
+		}
+	}
+}
+
+// openEnum lets s have any value. The known values move to the description, and for tools to the extension
+// x-extensible-enum, which comes from Zalando's API guidelines.
+func openEnum(s *huma.Schema) {
+	var known []string
+	for _, value := range s.Enum {
+		known = append(known, fmt.Sprint(value))
+	}
+	s.Description = strings.TrimSpace(s.Description + " Known values: " + strings.Join(known, ", ") + ".")
+	if s.Extensions == nil {
+		s.Extensions = make(object)
+	}
+	s.Extensions["x-extensible-enum"] = s.Enum
+	s.Enum = nil
+}
+
+func operationsOf(doc *huma.OpenAPI) (ops []*huma.Operation) {
+	for _, item := range doc.Paths {
+		ops = append(ops, item.Get, item.Post, item.Put, item.Patch, item.Delete)
+	}
+	return slices.DeleteFunc(ops, func(op *huma.Operation) bool { return op == nil })
+}
+
+// walkSchema calls visit for s, which may be nil, and for each schema within it. It follows references.
+func walkSchema(registry huma.Registry, s *huma.Schema, visit func(*huma.Schema)) {
+	if s == nil {
+		return
+	}
+	if s.Ref != "" {
+		s = registry.SchemaFromRef(s.Ref)
+	}
+	visit(s)
+	walkSchema(registry, s.Items, visit)
+	if values, ok := s.AdditionalProperties.(*huma.Schema); ok {
+		walkSchema(registry, values, visit)
+	}
+	for _, property := range s.Properties {
+		walkSchema(registry, property, visit)
+	}
 }
 
 // schemaName returns the OpenAPI schema name of a Go type, for example "Add" for addJSON.

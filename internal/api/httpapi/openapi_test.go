@@ -207,7 +207,7 @@ func newFullAPIWithForm(t *testing.T, withStrings bool) (http.Handler, *huma.Ope
 		t.Fatal(err)
 	}
 	// The server keeps only the encoded document, so rebuild it in the form that huma validates
-	// against.
+	// against. Without openResponses, a field or value that is not documented fails the validation.
 	doc := buildOpenAPI(s.routeTable(), false, withStrings)
 	return s.Handler(), doc, doc.Components.Schemas
 }
@@ -228,17 +228,11 @@ func testDocumentedRoutes(t *testing.T, withStrings bool) {
 	}
 	order = append(order, "postEvents", "addToField", "reserve")
 	operations := make(map[string]*huma.Operation)
-	methods := func(p *huma.PathItem) []*huma.Operation { return []*huma.Operation{p.Get, p.Post, p.Put, p.Delete} }
-	for _, item := range doc.Paths {
-		for _, op := range methods(item) {
-			if op == nil {
-				continue
-			}
-			if operations[op.OperationID] != nil {
-				t.Errorf("duplicate operationId %s", op.OperationID)
-			}
-			operations[op.OperationID] = op
+	for _, op := range operationsOf(doc) {
+		if operations[op.OperationID] != nil {
+			t.Errorf("duplicate operationId %s", op.OperationID)
 		}
+		operations[op.OperationID] = op
 	}
 	for id := range examples {
 		if operations[id] == nil {
@@ -379,6 +373,41 @@ func TestDocumentIsSelfContained(t *testing.T) {
 			}
 			if op.OperationID == "" || op.Responses["200"] == nil {
 				t.Errorf("%s %s lacks an operationId or a 200 response", method, path)
+			}
+		}
+	}
+}
+
+// TestOnlyResponsesAreOpen checks that the schemas of responses accept new fields and enum values, and that those of
+// requests do not.
+func TestOnlyResponsesAreOpen(t *testing.T) {
+	for target, withStrings := range map[string]bool{"/openapi.json": false, "/openapi.json?int64=string": true} {
+		h, strict, registry := newFullAPIWithForm(t, withStrings)
+		inRequest := make(map[*huma.Schema]bool)
+		forEachJSONBody(strict, func(_, _ string, body *huma.Schema) {
+			walkSchema(registry, body, func(s *huma.Schema) { inRequest[s] = true })
+		})
+
+		_, body, _ := doRequest(h, "GET", target, "")
+		var served struct {
+			Components struct{ Schemas map[string]json.RawMessage }
+		}
+		if err := json.Unmarshal([]byte(body), &served); err != nil {
+			t.Fatal(err)
+		}
+		for name, schema := range registry.Map() {
+			text := string(served.Components.Schemas[name])
+			forbidsFields := strings.Contains(text, `"additionalProperties":false`)
+			if inRequest[schema] && !forbidsFields && name != "Item" { // POST /items ignores unknown fields
+				t.Errorf("%s: the request schema %s is open: use another type in responses", target, name)
+			}
+			if !inRequest[schema] && (forbidsFields || strings.Contains(text, `"enum":`)) {
+				t.Errorf("%s: the response schema %s is closed: %s", target, name, text)
+			}
+		}
+		for _, want := range []string{`"Known values: counter, set."`, `"x-extensible-enum":["counter","set"]`} {
+			if got := string(served.Components.Schemas["UsageName"]); !strings.Contains(got, want) {
+				t.Errorf("%s: UsageName is %s, want it to contain %s", target, got, want)
 			}
 		}
 	}

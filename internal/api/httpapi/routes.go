@@ -144,7 +144,9 @@ func (s *Server) routeTable() []route {
 func (s *Server) newHandler(table []route) http.Handler {
 	encodeDoc := func(withStrings bool) func() ([]byte, error) {
 		return sync.OnceValues(func() ([]byte, error) {
-			return json.Marshal(buildOpenAPI(table, s.cfg.Auth.Enabled(), withStrings))
+			doc := buildOpenAPI(table, s.cfg.Auth.Enabled(), withStrings)
+			openResponses(doc)
+			return json.Marshal(doc)
 		})
 	}
 	s.openAPIDocs = map[bool]func() ([]byte, error){false: encodeDoc(false), true: encodeDoc(true)}

@@ -1,4 +1,4 @@
-"""Findings of Schemathesis that are not mismatches. Each is matched as narrowly as possible."""
+"""Adapts Schemathesis to Quipu. Each finding that is not a mismatch is matched as narrowly as possible."""
 
 import re
 
@@ -37,6 +37,16 @@ INEXPRESSIBLE = [
 # The minimum and maximum of an amount do not apply to its string form.
 OUT_OF_RANGE = r"expected a number of at most 128 characters|(amount|ifUsed|limit|used) must not be negative"
 AMOUNTS = {"amount", "delta", "ifUsed", "limit", "lower", "upper", "used", "value"}
+
+
+@schemathesis.hook
+def before_load_schema(ctx, raw_schema):
+    """Closes the schemas of responses, so that a field or value that is not documented is a finding."""
+    for schema in raw_schema["components"]["schemas"].values():
+        schema.setdefault("additionalProperties", False)
+        for field in schema.get("properties", {}).values():
+            if "x-extensible-enum" in field:
+                field["enum"] = field.pop("x-extensible-enum")
 
 
 @schemathesis.hook
