@@ -177,7 +177,11 @@ func TestNoServer(t *testing.T) {
 
 // problem returns the body of an error response from Quipu.
 func problem(status int, code string) string {
-	return fmt.Sprintf(`{"type":"%s%s","status":%d}`, quipu.ProblemPrefix, code, status)
+	outcome := quipu.NotApplied
+	if code == "unknown" {
+		outcome = quipu.Unknown
+	}
+	return fmt.Sprintf(`{"type":"%s%s","status":%d,"outcome":"%s"}`, quipu.ProblemPrefix, code, status, outcome)
 }
 
 func TestForeignResponses(t *testing.T) {
@@ -227,7 +231,14 @@ func TestErrorResponses(t *testing.T) {
 	}{
 		{503, `{"type":"urn:quipu:problem:not-ready","status":503,"outcome":"unknown"}`, quipu.ErrUnknown},
 		{400, problem(400, "overflow"), quipu.ErrOverflow},
-		{500, problem(500, "new"), quipu.ErrUnknown},
+		{409, `{"type":"urn:quipu:problem:overflow","status":409,"outcome":"new"}`, quipu.ErrUnknown},
+		{409, `{"type":"urn:quipu:problem:new","status":409}`, quipu.ErrUnknown},
+		{500, problem(500, "new"), quipu.ErrUnrecognized},
+		{409, problem(409, "ok"), quipu.ErrUnrecognized},
+		{
+			409, `{"type":"urn:quipu:problem:new","status":409,"outcome":"not_applied","retryable":true}`,
+			quipu.ErrUnrecognizedTemporary,
+		},
 		{503, problem(503, "not-ready"), quipu.ErrNotReady},
 	} {
 		ctx, cancel := context.WithCancel(context.Background())

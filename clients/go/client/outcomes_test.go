@@ -36,7 +36,7 @@ func scriptedHandler(attempts *atomic.Int32, responses []string) http.HandlerFun
 			case "ok":
 				rows = append(rows, `{"outcome":"applied","value":7}`)
 			default:
-				rows = append(rows, `{"outcome":"ignored","error":{"type":"urn:quipu:problem:`+code+`"}}`)
+				rows = append(rows, `{"outcome":"ignored","error":`+problem(0, code)+`}`)
 			}
 		}
 		fmt.Fprintf(w, "[%s]", strings.Join(rows, ","))
@@ -69,6 +69,9 @@ func TestMixedOutcomes(t *testing.T) {
 		{true, "lost, ok out-of-bounds", "ok unknown"},
 		{true, "lost, 403 forbidden", "unknown unknown"},
 		{true, "deadline deadline, 403 forbidden", "forbidden forbidden"},
+		{true, "ok new", "ok unrecognized"},
+		{true, "ok deadline, 500 new", "ok unrecognized"},
+		{true, "lost, ok new", "ok unknown"},
 		{false, "deadline unknown", "deadline unknown"},
 		{false, "unknown deadline", "unknown deadline"},
 		{false, "ok deadline, ok", "ok ok"},

@@ -330,7 +330,7 @@ func TestSharedRequestEndsWithLastCall(t *testing.T) {
 
 func TestRefusedCallsAreResentAlone(t *testing.T) {
 	const foreign = "<html>"
-	const tooLarge = `{"error":{"type":"urn:quipu:problem:too-large"}}`
+	tooLarge := `{"error":` + problem(413, "too-large") + `}`
 	for body, status := range map[string]int{
 		problem(400, "invalid"): 400, foreign: 413, "[" + tooLarge + "," + tooLarge + "]": 413,
 	} {

@@ -99,6 +99,10 @@ const (
 	// CodeForbidden means that the token or the node's configuration does not allow the operation.
 	CodeForbidden Code = 25
 
+	// CodeUnrecognized stands for an error code that this package does not know, such as one from a later release. The
+	// operation was not applied, and a retry does not help. Servers never send this code.
+	CodeUnrecognized Code = 31
+
 	// The following codes are temporary failures. The operation was not applied, and a retry may
 	// succeed.
 
@@ -121,6 +125,9 @@ const (
 	CodeShardStopped Code = 39
 	// CodeReadOnly means that the node rejects writes, because it was started with --read-only.
 	CodeReadOnly Code = 40
+
+	// CodeUnrecognizedTemporary is like CodeUnrecognized, but a retry may succeed.
+	CodeUnrecognizedTemporary Code = 63
 
 	// CodeUnknown means that the operation was sent but no result arrived. It may have been applied.
 	CodeUnknown Code = 64
@@ -278,6 +285,15 @@ var codeTexts = map[Code]struct{ name, text string }{
 		name: "forbidden",
 		text: "the token does not allow this operation on this tenant",
 	},
+
+	CodeUnrecognized: {
+		name: "unrecognized",
+		text: "the server rejected the operation; nothing was applied",
+	},
+	CodeUnrecognizedTemporary: {
+		name: "unrecognized-temporary",
+		text: "the server reported a temporary failure; nothing was applied",
+	},
 }
 
 // String returns the code's stable short name, such as "out-of-bounds". HTTP error responses use the
@@ -397,4 +413,7 @@ var (
 
 	ErrUnauthenticated = &Error{Code: CodeUnauthenticated}
 	ErrForbidden       = &Error{Code: CodeForbidden}
+
+	ErrUnrecognized          = &Error{Code: CodeUnrecognized}
+	ErrUnrecognizedTemporary = &Error{Code: CodeUnrecognizedTemporary}
 )

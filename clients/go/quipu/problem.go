@@ -1,6 +1,7 @@
 package quipu
 
 import (
+	"fmt"
 	"strconv"
 	"strings"
 )
@@ -32,10 +33,12 @@ type Problem struct {
 // IsQuipu reports whether p has one of Quipu's types. A proxy can send problems of its own.
 func (p *Problem) IsQuipu() bool { return strings.HasPrefix(p.Type, ProblemPrefix) }
 
-// Err returns p as an error. An unrecognized type has the code [CodeUnknown], which is the safe assumption.
+// Err returns p as an error. Its code is [CodeUnknown], which is the safe assumption, unless p is Quipu's and has the
+// outcome "not_applied". An error code that this package does not know becomes [CodeUnrecognized] or
+// [CodeUnrecognizedTemporary], and the message then names it.
 func (p *Problem) Err() *Error {
 	e := &Error{Code: CodeUnknown, Message: p.Detail, Field: p.Field}
-	if p.Outcome == Unknown.String() {
+	if !p.IsQuipu() || p.Outcome != NotApplied.String() {
 		return e
 	}
 	switch p.Type {
@@ -43,13 +46,20 @@ func (p *Problem) Err() *Error {
 		return Invalid("path", "was not found: %s", p.Detail)
 	case ProblemRejected:
 		e.Code = CodeInvalid
+		return e
 	}
-	name, isOurs := strings.CutPrefix(p.Type, ProblemPrefix)
+	name := strings.TrimPrefix(p.Type, ProblemPrefix)
 	for code, t := range codeTexts {
-		if isOurs && t.name == name && code != CodeOK {
+		if t.name == name && code != CodeOK {
 			e.Code = code
+			return e
 		}
 	}
+	e.Code = CodeUnrecognized
+	if p.Retryable {
+		e.Code = CodeUnrecognizedTemporary
+	}
+	e.Message = fmt.Sprintf("%v (error code %q)", e, name)
 	return e
 }
 

@@ -228,10 +228,8 @@ function reportToGate<T>(gate: Gate, address: Address, reply: Reply<T>, entries:
 }
 
 /** Reports whether a request was refused as a whole, which one malformed entry can cause. */
-function mayConcernAnotherCall({ results, status = 0 }: Reply<unknown>): boolean {
-  if (!(results instanceof Failure)) return false;
-  if (results.kind === 'blocked') return true;
-  return !results.maybeApplied && status >= 400 && status < 500 && status !== 429;
+function mayConcernAnotherCall({ results }: Reply<unknown>): boolean {
+  return results instanceof Failure && !results.retryable;
 }
 
 /** Fails if any option is set. Ignoring a misspelled ID or tenant would cause a wrong count. */

@@ -214,7 +214,7 @@ func TestSharedCallsAreIndependent(t *testing.T) {
 // TestSharedQuotaFaults checks that a denial is unknown only if the first attempt of that call may have been applied.
 func TestSharedQuotaFaults(t *testing.T) {
 	failWith := func(codes ...any) string {
-		const result = `{"error":{"type":"urn:quipu:problem:%s"}}`
+		const result = `{"error":{"type":"urn:quipu:problem:%s","outcome":"not_applied"}}`
 		return fmt.Sprintf(`{"results":[`+result+`,`+result+`,`+result+`]}`, codes...)
 	}
 	for name, test := range map[string]struct {

@@ -55,7 +55,8 @@ func TestEventsDeniedAfterBalancerRetry(t *testing.T) {
 	s.intercept(func(w http.ResponseWriter, r *http.Request) {
 		s.api.ServeHTTP(httptest.NewRecorder(), r)
 		w.Header().Set("Quipu-Retried", "true")
-		http.Error(w, `{"type":"urn:quipu:problem:unauthenticated","status":401}`, http.StatusUnauthorized)
+		const problem = `{"type":"urn:quipu:problem:unauthenticated","status":401,"outcome":"not_applied"}`
+		http.Error(w, problem, http.StatusUnauthorized)
 	})
 	if _, err := s.client.SendEvents(t.Context(), quipu.Event{Name: "c"}); outcome(t, err) != quipu.Unknown {
 		t.Errorf("got %v, want an unknown outcome", err)
