@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Installs the dependencies of the integration tests on Debian 12. System packages require root.
-# etcd, ZooKeeper, Cassandra, Helm, rclone, Redis clients and packages, Schemathesis, the OpenTelemetry Collector and SDKs,
-# FastAPI and the Redis source go into the user's cache directory.
+# etcd, ZooKeeper, Cassandra, Helm, oasdiff, rclone, Redis clients and packages, Schemathesis, the OpenTelemetry
+# Collector and SDKs, FastAPI and the Redis source go into the user's cache directory.
 set -euo pipefail
 cache=${XDG_CACHE_HOME:-$HOME/.cache}/quipu-test
 redis=7.0.15
@@ -36,7 +36,7 @@ require dpkg-source dpkg-dev # unpacks the Redis source
 for server in etcd zookeeper cassandra postgres otelcol; do
 	"$(dirname "$0")/$server.sh" install >/dev/null
 done
-for tool in helm rclone; do
+for tool in helm oasdiff rclone; do
 	"$(dirname "$0")/tool.sh" $tool --print-path >/dev/null
 done
 

@@ -2,8 +2,9 @@
 # Runs the pinned version of a tool: tool.sh TOOL ARGUMENT...
 # On first use, micromamba installs the tool from conda-forge into the user's cache directory. Without
 # micromamba, the script runs the version on the PATH. With the argument --print-path, it prints the tool's path instead.
+# A tool that conda-forge lacks is built from its Go module.
 set -euo pipefail
-tool=${1:-}
+tool=${1:-} module=
 case $tool in
 coredns) package=coredns version=1.8.4 ;;
 go) package=go-nocgo version=1.25.10 ;; # the oldest release that clients/go supports
@@ -12,6 +13,7 @@ helm) package=kubernetes-helm version=4.2.0 ;;
 kubectl) package=kubernetes-client version=1.34.3 ;;
 kubelet | kube-proxy) package=kubernetes-node version=1.34.3 ;;
 kube-apiserver | kube-controller-manager | kube-scheduler) package=kubernetes-server version=1.34.3 ;;
+oasdiff) module=github.com/oasdiff/oasdiff version=v1.39.0 ;;
 rclone) package=rclone version=1.73.3 ;;
 *)
 	echo "usage: $0 TOOL ARGUMENT..., where TOOL is one of those that the script lists" >&2
@@ -19,6 +21,13 @@ rclone) package=rclone version=1.73.3 ;;
 	;;
 esac
 shift
+
+if [ -n "$module" ]; then
+	source "$(dirname "$0")/service.sh"
+	program=$(build_go_module "$tool" "$version" "$module")
+	[ "${1:-}" != --print-path ] || exec echo "$program"
+	exec "$program" "$@"
+fi
 
 prefix=${XDG_CACHE_HOME:-$HOME/.cache}/quipu-test/$package-$version
 if [ ! -e "$prefix/installed" ]; then
