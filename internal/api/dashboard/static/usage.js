@@ -14,6 +14,7 @@ const REFRESH_MS = 15_000;
 const RANKING_REFRESH_MS = 60_000; // a ranking reads the history of every subject
 const TOP_SUBJECTS = 10;
 const RANGES = ['this-month', 'last-month', '7', '30', '365', 'custom'];
+const KINDS = ['counter', 'set'];
 
 // A name can have history both as a counter and as a set, so the picker's values include the kind.
 const pickerValue = ({kind, name}) => `${kind}:${name}`;
@@ -24,7 +25,11 @@ function pickerText(value) {
   return kind === 'set' ? `${name} (distinct items)` : name;
 }
 
-const listNames = (tenant, query, signal) => list(`${tenantPath(tenant)}/usage/names`, 'names', query, signal);
+/** Lists the names that this page can show. A later release may add other kinds. */
+async function listNames(tenant, query, signal) {
+  const {entries, cursor} = await list(`${tenantPath(tenant)}/usage/names`, 'names', query, signal);
+  return {entries: entries.filter(({kind}) => KINDS.includes(kind)), cursor};
+}
 
 export function mountUsage(token, viewSignal) {
   const chart = new Chart($('usage-chart'), viewSignal);
@@ -92,7 +97,7 @@ function parseSelection({tenant, name = '', kind, subject = '', by = '', step, r
   const date = text => /^\d{4}-\d\d-\d\d$/.test(text) && Date.parse(text) < Date.UTC(3000) ? text : '';
   return {
     tenant, name, subject,
-    kind: ['counter', 'set'].includes(kind) ? kind : '',
+    kind: KINDS.includes(kind) ? kind : '',
     by: /^\w+$/.test(by) ? by : '',
     step: STEPS.has(step) && !(step === 'hour' && kind === 'set') ? step : 'day',
     range: RANGES.includes(range) ? range : '',
@@ -120,7 +125,7 @@ function showLabels(labels, by) {
 async function chooseName({tenant, name}, signal) {
   const {entries} = await listNames(tenant, {prefix: name, limit: 100}, signal);
   const choice = name ? entries.find(entry => entry.name === name) ?? {name, kind: 'counter'} : entries[0];
-  if (choice) return navigate(choice, {replace: true});
+  if (choice) return navigate({name: choice.name, kind: choice.kind}, {replace: true});
   const event = {id: 'order-1', name: 'orders', labels: {plan: 'pro'}, value: 1};
   $('report').hidden = true;
   setEmpty({
