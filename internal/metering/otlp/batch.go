@@ -1,8 +1,11 @@
 package otlp
 
 import (
+	"cmp"
 	"context"
 	"errors"
+	"iter"
+	"maps"
 	"slices"
 	"strconv"
 	"time"
@@ -436,10 +439,10 @@ func (b *batch) commit(ctx context.Context) error {
 			b.ops = append(b.ops, b.setState(s.name, &s.state, s.guard))
 		}
 	}
-	for _, s := range b.senders {
+	for _, s := range inKeyOrder(b.senders) {
 		b.ops = b.senderOps(b.ops, s)
 	}
-	for name, s := range b.services {
+	for name, s := range inKeyOrder(b.services) {
 		b.ops = s.appendOps(b.ops, b.tenant, name)
 	}
 	if len(b.ops) == 0 {
@@ -467,4 +470,16 @@ func (b *batch) commit(ctx context.Context) error {
 		}
 	}
 	return err
+}
+
+// inKeyOrder iterates over a map from which operations are built. The same request thus always logs the same bytes,
+// which lets the dumps in spec compare releases.
+func inKeyOrder[K cmp.Ordered, V any](m map[K]V) iter.Seq2[K, V] {
+	return func(yield func(K, V) bool) {
+		for _, key := range slices.Sorted(maps.Keys(m)) {
+			if !yield(key, m[key]) {
+				return
+			}
+		}
+	}
 }

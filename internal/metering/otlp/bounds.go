@@ -124,7 +124,7 @@ func (u *union) fill(p *point) {
 
 // unionOps returns the operations that must store new bounds before the batch is committed, if any.
 func (b *batch) unionOps() (ops []store.Op) {
-	for _, u := range b.unions {
+	for _, u := range inKeyOrder(b.unions) {
 		if !u.used || len(u.added) == 0 {
 			continue
 		}

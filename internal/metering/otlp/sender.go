@@ -225,7 +225,7 @@ func (b *batch) senderOps(ops []store.Op, s *sender) []store.Op {
 	default: // all of the new sender's streams started after the horizon
 		ops = append(ops, b.setIfUnchanged(cutoffName(s.id), &s.cutoff, b.horizon.Value.Floor()))
 	}
-	for start, n := range s.newStarts {
+	for start, n := range inKeyOrder(s.newStarts) {
 		ops = append(ops, store.Op{
 			Kind: store.OpAddField, Tenant: b.tenant, Name: startsName(s.id), Member: formatStart(start), Value: quipu.Int(n),
 		})
@@ -283,7 +283,7 @@ func (b *batch) raiseCutoffs(ctx context.Context, starts map[string]int64) (ops 
 	if _, err := reads.run(ctx, b); err != nil {
 		return nil, err
 	}
-	for id, cutoff := range cutoffs {
+	for id, cutoff := range inKeyOrder(cutoffs) {
 		if cutoff.Existed && starts[id] >= cutoff.Value.Floor() {
 			ops = append(ops, b.setIfUnchanged(cutoffName(id), cutoff, min(starts[id], b.horizon.Value.Floor())+1))
 		}

@@ -1,6 +1,7 @@
 package usage
 
 import (
+	"cmp"
 	"context"
 	"slices"
 	"time"
@@ -56,6 +57,9 @@ func (r *request) createDeadlines(ctx context.Context, deadlines map[metricDay]d
 			missing = append(missing, key)
 		}
 	}
+	slices.SortFunc(missing, func(a, b metricDay) int { // so that the same request always logs the same bytes
+		return cmp.Or(cmp.Compare(a.start, b.start), cmp.Compare(a.metric, b.metric))
+	})
 	const maxOpBytes = 2 * quipu.MaxNameBytes
 	for keys := range slices.Chunk(missing, limit.BatchBytes/maxOpBytes) {
 		ops, results := make([]store.Op, len(keys)), make([]store.Result, len(keys))
