@@ -20,7 +20,7 @@ long-race:
 	@$(MAKE) --no-print-directory test-race RACE_EXCLUDED=testutil/sim ARGS="-count=1 -timeout 1h"
 
 long-mutants-raft: MUTATED := ./internal/testutil/sim ./internal/ledger/... ./internal/raftstore/... ./internal/metering/usage \
-	./internal/metering/quota
+	./internal/metering/quota ./spec ./internal/testutil/persisttest
 long-mutants-table: MUTATED := ./internal/tablestore/...
 long-mutants-raft long-mutants-table:
 	go test -tags $(TAGS),long -v -count=1 -timeout 90m -run '^TestMutants$$' $(MUTATED)

@@ -17,6 +17,7 @@ import (
 	"github.com/quipudb/quipu/internal/api/httpapi"
 	"github.com/quipudb/quipu/internal/api/respapi"
 	"github.com/quipudb/quipu/internal/limit"
+	"github.com/quipudb/quipu/internal/metering"
 	"github.com/quipudb/quipu/internal/pool"
 	"github.com/quipudb/quipu/internal/raftstore"
 	"github.com/quipudb/quipu/internal/raftstore/wal"
@@ -31,6 +32,8 @@ import (
 // advance while a goroutine waits for the network.
 type node struct {
 	storage      storage
+	metering     metering.Config
+	limits       *limit.Tenants
 	loseResponse atomic.Bool // of the next commit
 
 	store    io.Closer
@@ -53,12 +56,15 @@ func (n *node) startBy(t *testing.T, ready time.Time) {
 	var err error
 	n.store, n.backend = n.storage.open(t, func(cfg pool.Config) *pool.Pool {
 		cfg.Store = lossyStore{cfg.Store, &n.loseResponse}
+		cfg.Limits = n.limits
 		p, err := pool.New(cfg)
 		check(t, err)
 		return p
 	})
 	allowFlush := func() bool { return true }
-	n.http, err = httpapi.New(httpapi.Config{Backend: n.backend, AllowFlush: allowFlush})
+	n.http, err = httpapi.New(httpapi.Config{
+		Backend: n.backend, AllowFlush: allowFlush, Metering: n.metering, Limits: n.limits,
+	})
 	check(t, err)
 	n.resp, err = respapi.New(respapi.Config{Backend: n.backend, AllowFlush: allowFlush, Portable: true})
 	check(t, err)

@@ -1,4 +1,5 @@
-// Package spec runs the transcripts in this directory. README.md describes their format.
+// Package spec runs the transcripts in this directory. README.md describes their format. The transcripts are also
+// the workload of the dumps, which check that no build changes what a release has stored. See dump_test.go.
 package spec
 
 import (
@@ -69,10 +70,7 @@ func (s *script) run(t *testing.T, d *datadriven.TestData) string {
 	case "lose-response":
 		s.node.loseResponse.Store(true)
 	case "let":
-		for _, line := range s.inputLines(t, d) {
-			name, value, _ := strings.Cut(line, " = ")
-			s.variables[name] = value
-		}
+		s.let(t, d)
 	case "show":
 		s.shown = nil
 		for _, arg := range d.CmdArgs {
@@ -84,7 +82,24 @@ func (s *script) run(t *testing.T, d *datadriven.TestData) string {
 	return ""
 }
 
+func (s *script) let(t *testing.T, d *datadriven.TestData) {
+	for _, line := range s.inputLines(t, d) {
+		name, value, _ := strings.Cut(line, " = ")
+		s.variables[name] = value
+	}
+}
+
 func (s *script) advance(t *testing.T, d *datadriven.TestData) string {
+	if target := advanceTarget(t, d); time.Until(target) > maxIdleTime {
+		s.restartBy(t, target)
+	} else {
+		sleepUntil(target)
+	}
+	return ""
+}
+
+// advanceTarget returns the time to which the verb advance moves the clock.
+func advanceTarget(t *testing.T, d *datadriven.TestData) time.Time {
 	if len(d.CmdArgs) != 1 {
 		d.Fatalf(t, "want one duration or time")
 	}
@@ -93,15 +108,10 @@ func (s *script) advance(t *testing.T, d *datadriven.TestData) string {
 	if duration, err := time.ParseDuration(arg); err == nil {
 		target = time.Now().Add(duration)
 	}
-	switch wait := time.Until(target); {
-	case wait <= 0:
+	if !target.After(time.Now()) {
 		d.Fatalf(t, "%q is neither a positive duration nor a time after %v", arg, time.Now().UTC())
-	case wait > maxIdleTime:
-		s.restartBy(t, target)
-	default:
-		sleepUntil(target)
 	}
-	return ""
+	return target
 }
 
 func (s *script) restartBy(t *testing.T, ready time.Time) {
