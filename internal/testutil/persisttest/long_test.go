@@ -1,0 +1,11 @@
+//go:build long
+
+package persisttest
+
+import (
+	"testing"
+
+	"github.com/quipudb/quipu/internal/testutil/mutant"
+)
+
+func TestMutants(t *testing.T) { mutant.RunTests(t) }
