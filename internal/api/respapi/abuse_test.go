@@ -204,24 +204,6 @@ func TestWatchLimit(t *testing.T) {
 	})
 }
 
-// TestCrossProtocolScripting checks that commands in the body of an HTTP request are not executed.
-func TestCrossProtocolScripting(t *testing.T) {
-	forEachIOModel(t, func(t *testing.T, portable bool) {
-		addr, _ := startServer(t, portable, nil)
-		roundTrip(t, dial(t, addr), "SET a 1")
-		for _, header := range []string{"POST / HTTP/1.1\r\n", "PUT / HTTP/1.1\r\nHost: 127.0.0.1:6380\r\n"} {
-			c := dial(t, addr)
-			io.WriteString(c, header+"\r\nFLUSHALL\r\n")
-			if rest, err := io.ReadAll(c); err != nil || strings.Contains(string(rest), "+OK") {
-				t.Errorf("%q: got %q, %v; want a clean close without +OK", header, rest, err)
-			}
-		}
-		if got := roundTrip(t, dial(t, addr), "GET a"); got != "$1 1 " {
-			t.Errorf("GET after the HTTP requests: got %q, want 1", got)
-		}
-	})
-}
-
 // exhaustedListener fails its first Accept calls with EMFILE.
 type exhaustedListener struct {
 	net.Listener

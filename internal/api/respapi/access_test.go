@@ -259,7 +259,8 @@ func TestAccessScripts(t *testing.T) {
 			inTenants(1, 0),
 		},
 		"misplaced secrets": {
-			{"$admin-all; auht $admin-all; auth $write-t; select $admin-all", "-NOAUTH -NOAUTH +OK -NOPERM", nil},
+			{"ping; $admin-all; auht $admin-all", "-NOAUTH -NOAUTH -NOAUTH", nil},
+			{"auth $write-t; select $admin-all", "+OK -NOPERM", nil},
 		},
 		"revoked during MULTI": {
 			{"auth $write-t; multi; incr k; select t", "+OK +OK +QUEUED +QUEUED", revoke},
@@ -389,7 +390,7 @@ func TestUnauthenticatedLimits(t *testing.T) {
 			s.expand("auth $read-t; reset") + large: "+OK\r\n+RESET\r\n" +
 				"-ERR Protocol error: unauthenticated bulk length\r\n",
 			s.expand("auth $read-t") + large + "quit\r\n":                 "+OK\r\n-ERR invalid DB index\r\n+OK\r\n",
-			"POST / HTTP/1.1\r\n" + s.expand("auth $admin-all; flushall"): "",
+			"POST / HTTP/1.1\r\n" + s.expand("auth $admin-all; flushall"): "-ERR " + errOtherProtocol.Error() + "\r\n",
 		} {
 			c := dial(t, s.addr)
 			io.WriteString(c, input)

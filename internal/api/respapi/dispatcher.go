@@ -6,7 +6,6 @@ import (
 	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/limit/budget"
-	"github.com/quipudb/quipu/internal/network/proxyline"
 	"github.com/quipudb/quipu/internal/store"
 )
 
@@ -20,8 +19,9 @@ type dispatcher struct {
 	burst   *burst
 	planner planner
 
-	lastLookup cachedCommand
-	sawCommand bool // the connection's first command has been dispatched
+	lastLookup   cachedCommand
+	sawProxyLine bool // a load balancer's line has been dispatched
+	sawCommand   bool // the client's first command has been dispatched
 
 	inExec bool   // set while planning the commands of a transaction
 	denial string // the last access error, which aborts the transaction being planned
@@ -96,13 +96,13 @@ func (d *dispatcher) needsOwnBurst(args [][]byte, bytes int) bool {
 // dispatch validates a command and adds it to the burst or to the open transaction. A barrier
 // command is returned instead, and the caller must run it after completing the burst.
 func (d *dispatcher) dispatch(args [][]byte) (barrier *command) {
-	c := d.lookup(args[0])
-	isFirst := !d.sawCommand
-	d.sawCommand = true
-	if isFirst && string(args[0]) == proxyline.Prefix {
+	if d.isProxyLine(args) {
+		d.sawProxyLine = true
 		planProxyLine(d, args)
 		return nil
 	}
+	d.sawCommand = true
+	c := d.lookup(args[0])
 	if c == nil && looksLikeHTTP(args[0]) {
 		d.client.closing = true
 		return nil
@@ -138,14 +138,6 @@ func (d *dispatcher) dispatch(args [][]byte) (barrier *command) {
 	}
 	d.appendCommand(c, args)
 	return nil
-}
-
-// looksLikeHTTP reports whether word starts a line of an HTTP request. Any web page can make a
-// browser send a request to this port with commands in its body (cross-protocol scripting). Like
-// Redis, the server closes the connection before it reaches the body.
-func looksLikeHTTP(word []byte) bool {
-	w := lowerKeyword(word)
-	return w == "post" || w == "host:"
 }
 
 func (d *dispatcher) lookup(word []byte) *command {

@@ -24,6 +24,11 @@ func (s *Server) checkProxyLine(line []byte, client string) error {
 	return errOtherCluster
 }
 
+// isProxyLine reports whether a command is a load balancer's line, which can only come first.
+func (d *dispatcher) isProxyLine(args [][]byte) bool {
+	return !d.sawCommand && !d.sawProxyLine && string(args[0]) == proxyline.Prefix
+}
+
 // planProxyLine handles a load balancer's line on a connection without TLS, where the parser takes it for an
 // inline command. The line gets no reply unless it is rejected.
 func planProxyLine(d *dispatcher, words [][]byte) {

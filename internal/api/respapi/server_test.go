@@ -130,7 +130,8 @@ func TestFragmentedInput(t *testing.T) {
 	})
 }
 
-// TestProtocolErrors checks that malformed input gets Redis's error text and closes the connection.
+// TestProtocolErrors checks that malformed input gets an error, with Redis's text if it has one, and closes
+// the connection.
 func TestProtocolErrors(t *testing.T) {
 	forEachIOModel(t, func(t *testing.T, portable bool) {
 		addr, s := startServer(t, portable, nil)
@@ -140,6 +141,8 @@ func TestProtocolErrors(t *testing.T) {
 			{"*1\r\n:1\r\n", "-ERR Protocol error: expected '$', got ':'\r\n"},
 			{"*99999999999\r\n", "-ERR Protocol error: invalid multibulk length\r\n"},
 			{"GET \"a\r\n", "-ERR Protocol error: unbalanced quotes in request\r\n"},
+			{"\x16\x03\x01\x00", "-ERR this port expects the Redis protocol\r\n"},
+			{"PNG\r\nPING\r\n", "-ERR unknown command 'PNG': a connection must begin with a known command\r\n"},
 			{"PING\r\n*1\r\n$x\r\n", "+PONG\r\n-ERR Protocol error: invalid bulk length\r\n"},
 		} {
 			c := dial(t, addr)
@@ -149,8 +152,8 @@ func TestProtocolErrors(t *testing.T) {
 				t.Errorf("sent %q: got %q, %v; want %q", row.send, got, err, row.want)
 			}
 		}
-		if got := s.Stats().Errors; got != 6 {
-			t.Errorf("Stats().Errors: got %d, want 6", got)
+		if got := s.Stats().Errors; got != 8 {
+			t.Errorf("Stats().Errors: got %d, want 8", got)
 		}
 	})
 }

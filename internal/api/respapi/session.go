@@ -101,6 +101,11 @@ func (s *session) planCommands() (n int, barrier *command, args [][]byte, err er
 			return 0, nil, nil, err
 		}
 		args, size, err := s.in.peek(s.client.caller.Authenticated())
+		if !s.dispatcher.sawCommand && (err == nil || errors.Is(err, resp.ErrIncomplete)) {
+			if err := s.dispatcher.checkOpening(rest, args); err != nil {
+				return n, nil, nil, err
+			}
+		}
 		if err != nil {
 			return n, nil, nil, err
 		}
