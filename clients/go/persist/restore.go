@@ -76,8 +76,11 @@ func parseTotals(text string) (*restoration, error) {
 		if strings.HasPrefix(line, "#") {
 			continue
 		}
+		if strings.HasPrefix(line, "quipu_set_items{") {
+			continue // no export causes a set
+		}
 		space := max(strings.LastIndexByte(line, ' '), 0)
-		metric, labels, ok := quipu.ParseSeries(line[:space])
+		metric, labels, ok := quipu.ParseSeries(storedName(line[:space]))
 		value, err := quipu.ParseDecimal(strings.TrimSpace(line[space:]))
 		if !ok || err != nil {
 			return nil, fmt.Errorf("the node's totals contain %.100q, which is not a series and a value", line)
@@ -89,6 +92,19 @@ func parseTotals(text string) (*restoration, error) {
 	}
 	return r, nil
 }
+
+// storedName returns the name of the counter behind a series of a scrape. If the name is reserved, as those that start
+// with "quipu_" are, the scrape has it in a label: quipu_counter{name="quipu_jobs_total{job=\"shop\"}"}.
+func storedName(series string) string {
+	label, ok := strings.CutPrefix(series, `quipu_counter{name="`)
+	if !ok {
+		return series
+	}
+	return labelUnescaper.Replace(strings.TrimSuffix(label, `"}`))
+}
+
+// A stored name has no line breaks, so these are its only escapes.
+var labelUnescaper = strings.NewReplacer(`\\`, `\`, `\"`, `"`)
 
 // add adds one line of a scrape to its total. It ignores a line that no export can have caused.
 func (r *restoration) add(metric string, labels []quipu.Label, value quipu.Decimal) {

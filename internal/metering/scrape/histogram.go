@@ -45,7 +45,7 @@ func (s *Snapshot) addToHistogram(x *sample, metric string, labels []quipu.Label
 	if i < 0 || metric == suffixes[i] {
 		return
 	}
-	key := histogramKey{strings.TrimSuffix(metric, suffixes[i]), x.series[len(metric):]}
+	key := histogramKey{strings.TrimSuffix(metric, suffixes[i]), x.name[len(metric):]}
 	le := slices.IndexFunc(labels, func(l quipu.Label) bool { return l.Name == boundLabel })
 	if (le >= 0) != (part(i) == bucketPart) {
 		return
@@ -65,7 +65,7 @@ func (s *Snapshot) addToHistogram(x *sample, metric string, labels []quipu.Label
 		h = &histogram{histogramKey: key}
 		s.byKey[key], s.histograms = h, append(s.histograms, h)
 		s.bytes += histogramBytes + len(key.labels)
-		if x.part == bucketPart { // buckets come first in a listing
+		if x.part == bucketPart && !x.wrapped { // buckets come first in a listing
 			f := s.family(metric)
 			f.histograms = append(f.histograms, h)
 		}
@@ -120,7 +120,7 @@ func (s *Snapshot) reread(ctx context.Context, r store.Reader, req *Request, sta
 			b.flush(ctx)
 		}
 		for _, x := range h.samples {
-			b.add(ctx, x.series, func(res *store.Result) {
+			b.add(ctx, x.name, func(res *store.Result) {
 				x.value, x.omitted = res.Value, res.Type != store.TypeCounter
 			})
 		}

@@ -21,7 +21,8 @@ type Request struct {
 	Tenant string
 	// Prefix selects the names that start with it.
 	Prefix string
-	// Labels selects series by the labels that they have in the output. It cannot select buckets.
+	// Labels selects series by the labels that they have in the output, and a series with a reserved metric name also by
+	// its stored labels. It cannot select buckets.
 	Labels metering.LabelFilter
 	// MaxIdle, if positive, hides the series that have not been written for at least this long. It must be less than
 	// 100 days.

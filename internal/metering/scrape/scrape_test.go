@@ -125,6 +125,22 @@ func TestLabelFilter(t *testing.T) {
 		"# TYPE quipu_counter untyped", `quipu_counter{name="a/b"} 7`)
 }
 
+// TestReservedHistogram checks what package persist needs to read back a histogram with a reserved name.
+func TestReservedHistogram(t *testing.T) {
+	f := newFixture(t)
+	f.pageSize = 1
+	f.beforeRead = func() error {
+		f.add(`quipu_h_bucket{job="x",le="+Inf"} 1`, `quipu_h_count{job="x"} 1`, `quipu_h_count{job="y"} 1`)
+		return nil
+	}
+	values := parse(t, f.scrape(Request{Labels: metering.LabelFilter{"job": {"x"}}}))
+	bucket := values[`quipu_counter{name="quipu_h_bucket{job=\"x\",le=\"+Inf\"}"}`]
+	count := values[`quipu_counter{name="quipu_h_count{job=\"x\"}"}`]
+	if len(values) != 2 || bucket == 0 || bucket != count {
+		t.Errorf("got %v, want only the bucket and the count of job x, with equal values", values)
+	}
+}
+
 // TestFailedRead fails each read of a scrape in turn.
 func TestFailedRead(t *testing.T) {
 	f := newFixture(t)

@@ -17,7 +17,7 @@ import (
 // ContentType is the media type of the text that a Snapshot writes.
 const ContentType = "text/plain; version=0.0.4; charset=utf-8"
 
-// A name that is not a valid series becomes the label "name" of one of these metrics.
+// A name that cannot appear as a series is wrapped: it becomes the label "name" of one of these metrics.
 const (
 	counterMetric = "quipu_counter"
 	setMetric     = "quipu_set_items"
@@ -25,13 +25,31 @@ const (
 
 // sample is one line of the output.
 type sample struct {
-	series   string
+	name     string // as stored
 	value    quipu.Decimal
 	revision uint64
 	bound    float64 // the upper bound, if part is bucketPart
 	part     part
 	isSet    bool
+	wrapped  bool
 	omitted  bool
+}
+
+func (x *sample) wrapperMetric() string {
+	if x.isSet {
+		return setMetric
+	}
+	return counterMetric
+}
+
+func (x *sample) wrapperLabels() []quipu.Label { return []quipu.Label{{Name: "name", Value: x.name}} }
+
+// appendSeries appends the series that stands for x in the output.
+func (x *sample) appendSeries(dst []byte) []byte {
+	if x.wrapped {
+		return quipu.AppendLabels(append(dst, x.wrapperMetric()...), x.wrapperLabels())
+	}
+	return append(dst, x.name...)
 }
 
 // family holds the samples of one metric name.
@@ -42,11 +60,17 @@ type family struct {
 	histograms []*histogram
 }
 
-// isExposable reports whether a series of this metric can appear under its own name.
+// isReserved reports whether metric is named like those of a node, or like a recording rule for them, such as
+// "id:quipu_committed_index:max". With such a series, a tenant's writer could silence the operator's alerts. The
+// metrics of package persist belong to the tenant's services, and can arrive through a collector.
+func isReserved(metric string) bool {
+	return strings.HasPrefix(metric, "quipu_") && !strings.HasPrefix(metric, "quipu_persist_") ||
+		strings.Contains(metric, ":quipu_")
+}
+
+// isExposable reports whether Prometheus accepts a series of this metric from a target.
 func isExposable(metric string) bool {
 	switch metric {
-	case counterMetric, setMetric:
-		return false
 	case "up", "scrape_duration_seconds", "scrape_samples_scraped", "scrape_samples_post_metric_relabeling",
 		"scrape_series_added", "scrape_timeout_seconds", "scrape_sample_limit", "scrape_body_size_bytes":
 		return false // Prometheus adds these series to each scrape
@@ -60,28 +84,29 @@ func (s *Snapshot) add(e *store.ListEntry, filter metering.LabelFilter, idleBefo
 	if e.Type == store.TypeHash {
 		return
 	}
-	x := &sample{series: e.Name, value: e.Value, revision: e.Revision, isSet: e.Type == store.TypeSet}
+	x := &sample{name: e.Name, value: e.Value, revision: e.Revision, isSet: e.Type == store.TypeSet}
 	metric, labels, ok := quipu.ParseSeries(e.Name)
-	hasOwnName := ok && isExposable(metric)
-	if !hasOwnName {
-		if metric = counterMetric; x.isSet {
-			metric = setMetric
+	isSeries := ok && isExposable(metric)
+	x.wrapped = !isSeries || isReserved(metric)
+
+	// Package persist reads a service's totals back, whatever their names. A reserved series is therefore still
+	// selected by its own labels, and read together with the rest of its histogram.
+	if isSeries && filter.Matches(labels) {
+		if !x.isSet {
+			s.addToHistogram(x, metric, labels)
 		}
-		labels = []quipu.Label{{Name: "name", Value: e.Name}}
-		x.series = string(quipu.AppendLabels([]byte(metric), labels))
-	}
-	if !filter.Matches(labels) {
+	} else if !x.wrapped || !filter.Matches(x.wrapperLabels()) {
 		return
 	}
-	if hasOwnName && !x.isSet {
-		s.addToHistogram(x, metric, labels)
+	if x.wrapped {
+		metric = x.wrapperMetric()
 	}
 	if x.part == noPart && x.revision < idleBefore {
 		return
 	}
 	f := s.family(metric)
 	f.samples = append(f.samples, x)
-	s.bytes += sampleBytes + len(x.series)
+	s.bytes += sampleBytes + len(x.name)
 }
 
 func (s *Snapshot) family(metric string) *family {
@@ -144,7 +169,7 @@ func (w *textWriter) writeSamples(samples []*sample) {
 		if x.omitted {
 			continue
 		}
-		w.line = append(x.value.Append(append(append(w.line, x.series...), ' ')), '\n')
+		w.line = append(x.value.Append(append(x.appendSeries(w.line), ' ')), '\n')
 		n, _ := w.Write(w.line) // Flush returns the first error
 		w.bytes += int64(n)
 		w.line = w.line[:0]

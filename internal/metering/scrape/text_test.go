@@ -91,6 +91,18 @@ var textCases = map[string]string{
 		quipu_counter{name="a.b"} 2 => quipu_counter{name="quipu_counter{name=\"a.b\"}"} 2
 		quipu_set_items 3 => quipu_counter{name="quipu_set_items"} 3
 		up 0 => quipu_counter{name="up"} 0`,
+	"metrics of a node": `
+		# TYPE my_quipu_leader untyped
+		my_quipu_leader 1
+		# TYPE quipu_counter untyped
+		id:quipu_committed_index:max 2 => quipu_counter{name="id:quipu_committed_index:max"} 2
+		quipu_bucket{le="+Inf"} 3 => quipu_counter{name="quipu_bucket{le=\"+Inf\"}"} 3
+		quipu_count 3 => quipu_counter{name="quipu_count"} 3
+		quipu_voters{job="quipu"} 9 => quipu_counter{name="quipu_voters{job=\"quipu\"}"} 9
+		# TYPE quipu_persist_errors_total counter
+		quipu_persist_errors_total 4
+		# TYPE quipu_set_items gauge
+		quipu_leader set => quipu_set_items{name="quipu_leader"} 1`,
 	"counter and set": `
 		# TYPE a_total untyped
 		a_total{x="1"} 5
@@ -184,7 +196,8 @@ func TestCollidingNames(t *testing.T) {
 	for range 3000 {
 		var lines []string
 		for range 1 + r.IntN(4) {
-			name := pick("h", "h", "quipu_counter") + pick("", "", "_sum", "_count", "_bucket", "_total")
+			name := pick("h", "h", "h", "quipu", "quipu_counter", "quipu_persist") +
+				pick("", "", "_sum", "_count", "_bucket", "_total")
 			if r.IntN(2) == 0 {
 				lines = append(lines, name+`_bucket{le="+Inf"} 1`, name+"_count 1")
 			} else {

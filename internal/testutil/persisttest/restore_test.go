@@ -11,6 +11,8 @@ import (
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/quipudb/quipu/clients/go/quipu"
 )
 
 func TestScrapedValuesSurviveTheMachine(t *testing.T) {
@@ -44,6 +46,27 @@ func TestScrapedValuesSurviveTheMachine(t *testing.T) {
 		}
 		if previous["h_count"] < 50 {
 			w.t.Errorf("the last scrape had %v", previous)
+		}
+	})
+}
+
+// TestReservedNamesAreRestored uses names that a tenant's scrape shows only inside a label. The quotes make that
+// label longer than any name.
+func TestReservedNamesAreRestored(t *testing.T) {
+	run(t, func(w *world) {
+		labels := prometheus.Labels{"a": strings.Repeat(`"`, quipu.MaxNameBytes/3) + "\\n\n"}
+		series := string(quipu.AppendLabels([]byte("quipu_jobs_total"), []quipu.Label{{Name: "a", Value: labels["a"]}}))
+		for n := 1; n <= 3; n++ {
+			p := w.startProcess()
+			p.persistent.NewCounter(prometheus.CounterOpts{Name: "quipu_jobs_total", ConstLabels: labels}).Inc()
+			p.persistent.NewHistogram(prometheus.HistogramOpts{Name: "quipu", Buckets: []float64{1}}).Observe(1)
+			got := p.shown().values
+			for _, name := range []string{series, `quipu_bucket{le="1"}`, "quipu_sum", "quipu_count"} {
+				if got[name] != strconv.Itoa(n) {
+					w.t.Errorf("%s is not %d in %v", name, n, got)
+				}
+			}
+			p.loseMachine()
 		}
 	})
 }
