@@ -52,7 +52,7 @@ func WriteCSV(w io.Writer, report *quipu.Usage, by []string) error {
 	for _, row := range report.Rows {
 		record = append(record[:0], formatTime(row.Start), formatTime(row.End))
 		for _, column := range columns {
-			record = append(record, escapeFormula(Cell(&row, column)))
+			record = append(record, escapeFormulas(Cell(&row, column)))
 		}
 		out.Write(append(record, row.Value.String()))
 	}
@@ -60,16 +60,32 @@ func WriteCSV(w io.Writer, report *quipu.Usage, by []string) error {
 	return out.Error()
 }
 
+// separators holds the characters other than the comma at which a spreadsheet may start a new cell or row. Quotes do
+// not prevent that: to a spreadsheet that splits at semicolons, the quote after a comma is in the middle of a cell.
+const separators = ";\t\n\v\f\r\u0085\u2028\u2029"
+
 var (
-	// formula matches the text that a spreadsheet may evaluate, according to OWASP's page "CSV Injection". It also
-	// matches a leading apostrophe, so that two values never have the same escaped form.
-	formula = regexp.MustCompile(`^[\s\p{Z}]*[=+\-@＝＋－＠]|^['\n]`)
+	// formula matches the text that a spreadsheet may evaluate, according to OWASP's page "CSV Injection", after any
+	// characters that it may strip. It also matches a leading apostrophe, so that two values never have the same
+	// escaped form.
+	formula = regexp.MustCompile(`^[\p{Z}\p{C}"]*[=+\-@＝＋－＠]|^'`)
 	number  = regexp.MustCompile(`^-[0-9]+(\.[0-9]+)?$`)
 )
 
-func escapeFormula(value string) string {
-	if formula.MatchString(value) && !number.MatchString(value) {
-		return "'" + value
+// escapeFormulas puts an apostrophe before each part of value that may become a cell with a formula. A number after a
+// separator is no exception, because its cell would continue with the next columns.
+func escapeFormulas(value string) string {
+	if number.MatchString(value) {
+		return value
 	}
-	return value
+	var escaped strings.Builder
+	startsCell := true
+	for i, r := range value {
+		if startsCell && formula.MatchString(value[i:]) {
+			escaped.WriteByte('\'')
+		}
+		escaped.WriteRune(r)
+		startsCell = strings.ContainsRune(separators, r)
+	}
+	return escaped.String()
 }

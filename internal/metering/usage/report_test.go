@@ -2,6 +2,7 @@ package usage
 
 import (
 	"context"
+	"encoding/csv"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -350,8 +351,10 @@ func TestCursorOfAnotherReport(t *testing.T) {
 func TestCSV(t *testing.T) {
 	for value, want := range map[string]string{
 		"=1+1": "'=1+1", "+1": "'+1", "-1+1": "'-1+1", "@a": "'@a", " =a": "' =a", "＝a": "'＝a",
-		"'a": "''a", "\n=a": "\"'\n=a\"",
-		"-1\n=a": "\"'-1\n=a\"", "-5": "-5", "-0.25": "-0.25", "a=b": "a=b", `a,"b"`: `"a,""b"""`,
+		"'a": "''a", "\n=a": "\"'\n'=a\"", `"=a`: `"'""=a"`, "\ufeff=a": "'\ufeff=a",
+		"x;=1+1;": "x;'=1+1;", "x; @a;+b": "x;' @a;'+b", `x;"=a"`: `"x;'""=a"""`, "x\t=a": "x\t'=a",
+		"x\r=a": "\"x\r'=a\"", "x;\t=a": "x;'\t'=a", "x;-5": "x;'-5", "x;'=a": "x;''=a", "a;b-c": "a;b-c",
+		"-1\n=a": "\"'-1\n'=a\"", "-5": "-5", "-0.25": "-0.25", "a=b": "a=b", `a,"b"`: `"a,""b"""`,
 	} {
 		labels := map[string]string{"value": value, "subject": "label"}
 		row := quipu.UsageRow{Start: *at(noon), End: *at(noon), Subject: value, Labels: labels, Value: quipu.Int(-3)}
@@ -363,6 +366,33 @@ func TestCSV(t *testing.T) {
 			t.Errorf("got %q, %v; want %q", got.String(), err, want)
 		}
 	}
+}
+
+// FuzzCSV checks that no cell is a formula, whichever separator a spreadsheet assumes.
+func FuzzCSV(f *testing.F) {
+	f.Add("x;=1+1;", "a\t@b")
+	f.Add(`x;" =1`, "-5")
+	f.Add("x;-5", "a,\n+1")
+	f.Fuzz(func(t *testing.T, subject, label string) {
+		row := quipu.UsageRow{Start: *at(noon), End: *at(noon), Subject: subject, Labels: map[string]string{"a": label}}
+		var text strings.Builder
+		if err := WriteCSV(&text, &quipu.Usage{Rows: []quipu.UsageRow{row, row}}, []string{"subject", "a"}); err != nil {
+			t.Fatal(err)
+		}
+		for _, separator := range ",;\t" {
+			r := csv.NewReader(strings.NewReader(text.String()))
+			r.Comma, r.LazyQuotes, r.FieldsPerRecord = separator, true, -1
+			records, err := r.ReadAll()
+			if err != nil {
+				t.Fatal(err)
+			}
+			for _, cell := range slices.Concat(records...) {
+				if strings.IndexAny(strings.TrimLeft(cell, " \t\r\n\""), "=+-@") == 0 && !number.MatchString(cell) {
+					t.Errorf("split at %q, %q has the cell %q", separator, text.String(), cell)
+				}
+			}
+		}
+	})
 }
 
 // FuzzQuery checks that a query is either invalid, or has a report that RFC 3339 can express.
