@@ -13,6 +13,8 @@ x-environment: &environment
   # Only the containers of this file and the loopback interface can reach the nodes.
   QUIPU_INSECURE: "true"
   QUIPU_ALLOWED_HOSTS: balancer
+  # If this is set without deploy/docker/compose.postgres.yaml, the nodes refuse to start.
+  QUIPU_POSTGRES_URL: ${QUIPU_POSTGRES_URL:-}
 
 services:
   n1:

@@ -68,8 +68,30 @@ type database struct {
 	check func(context.Context) ([]table.Finding, error)                   // reports unsafe database settings
 }
 
+// checkAddresses returns a usage error if the address of a database is set, but its store is not selected. The user
+// would otherwise believe that the counts are in that database. The error omits the address, which may hold a password.
+func (f *databaseFlags) checkAddresses() error {
+	for _, address := range []struct{ store, setting, value string }{
+		{"postgres", "--postgres-url (QUIPU_POSTGRES_URL)", f.Postgres.URL},
+		{"postgres", "--postgres-url-file (QUIPU_POSTGRES_URL_FILE)", f.Postgres.URLFile},
+		{"cassandra", "--cassandra-hosts (QUIPU_CASSANDRA_HOSTS)", strings.Join(f.Cassandra.Hosts, "")},
+		{"bigtable", "--bigtable-project (QUIPU_BIGTABLE_PROJECT)", f.Bigtable.Project},
+		{"bigtable", "--bigtable-instance (QUIPU_BIGTABLE_INSTANCE)", f.Bigtable.Instance},
+	} {
+		if address.value != "" && address.store != f.Store {
+			return usageErrorf("%s is set, but --store (QUIPU_STORE) is %s; "+
+				"use --store %s to keep the data in that database, or remove the address",
+				address.setting, f.Store, address.store)
+		}
+	}
+	return nil
+}
+
 // database returns the selected driver, or nil for the embedded store.
 func (f *databaseFlags) database(logger *slog.Logger) (db *database, err error) {
+	if err := f.checkAddresses(); err != nil {
+		return nil, err
+	}
 	switch f.Store {
 	case "postgres":
 		db, err = f.Postgres.database()
