@@ -176,3 +176,17 @@ func TestEnvironment(t *testing.T) {
 		}
 	}
 }
+
+func TestTenantFromEnvironment(t *testing.T) {
+	t.Setenv("QUIPU_TENANT", "shop")
+	if got := newClient(t, client.Config{Servers: []string{"a:1"}}).Tenant(); got != "shop" {
+		t.Errorf("got the tenant %q, want shop", got)
+	}
+	t.Setenv("QUIPU_TENANT", "")
+	if _, err := client.New(client.Config{}); !errors.Is(err, quipu.ErrInvalid) {
+		t.Errorf("empty variable: got %v, want ErrInvalid", err)
+	}
+	if got := newClient(t, client.Config{Tenant: "own"}).Tenant(); got != "own" {
+		t.Errorf("got the tenant %q, want own", got)
+	}
+}

@@ -34,7 +34,10 @@ type Config struct {
 	// TLS configures https, for example to trust a private CA. If it is set, http URLs are rejected.
 	// If it is nil, https URLs are verified against the system's CAs.
 	TLS *tls.Config
-	// Tenant is used for operations that do not specify one (default [quipu.DefaultTenant]).
+	// Tenant is used for operations that do not specify one.
+	//
+	// The default is the environment variable QUIPU_TENANT, or else [quipu.DefaultTenant]. An empty variable is an
+	// error, so that a mistake in a script cannot make the client count in another tenant.
 	Tenant string
 	// HTTPClient, if not nil, replaces the default HTTP client. It cannot be combined with TLS.
 	// Its idle connections are closed when a request gets no response.
@@ -59,8 +62,8 @@ type Config struct {
 	Now func() time.Time
 }
 
-// useEnvironment sets the defaults of Servers and Token.
-func (c *Config) useEnvironment() {
+// useEnvironment sets the defaults of Servers, Token and Tenant.
+func (c *Config) useEnvironment() error {
 	defaults := strings.Split(cmp.Or(os.Getenv("QUIPU_SERVER"), strings.TrimPrefix(DefaultServer, "http://")), ",")
 	for i := range defaults {
 		defaults[i] = strings.TrimSpace(defaults[i])
@@ -72,6 +75,11 @@ func (c *Config) useEnvironment() {
 	if c.Token == "" && !slices.ContainsFunc(c.Servers, isOther) {
 		c.Token = os.Getenv("QUIPU_TOKEN")
 	}
+	if tenant, ok := os.LookupEnv("QUIPU_TENANT"); ok && c.Tenant == "" {
+		c.Tenant = tenant
+		return quipu.ValidateText("QUIPU_TENANT", tenant)
+	}
+	return nil
 }
 
 // Client is a client for one Quipu cluster. It is safe for concurrent use.
@@ -86,7 +94,9 @@ type Client struct {
 // New returns a client without connecting to a server. If the configuration is invalid, the error
 // matches [quipu.ErrInvalid].
 func New(config Config) (*Client, error) {
-	config.useEnvironment()
+	if err := config.useEnvironment(); err != nil {
+		return nil, err
+	}
 	t, err := transport.New(transport.Config{
 		Servers: config.Servers, Token: config.Token, TLS: config.TLS, HTTPClient: config.HTTPClient,
 		Timeout: config.Timeout, AttemptTimeout: config.AttemptTimeout, FailFast: config.FailFast, OnRetry: config.OnRetry,

@@ -333,11 +333,24 @@ def test_environment(proxy: Proxy, monkeypatch: pytest.MonkeyPatch, given: dict[
     assert got == [want]
 
 
+def test_tenant_from_environment(proxy: Proxy, monkeypatch: pytest.MonkeyPatch) -> None:
+    tenant = new_id()
+    monkeypatch.setenv("QUIPU_TENANT", tenant)
+    with Client(proxy.address) as client:
+        client.add("c", 5)
+    monkeypatch.setenv("QUIPU_TENANT", "")
+    with Client(proxy.address, tenant=tenant) as client:
+        assert client.get("c") == 5
+    with pytest.raises(InvalidError, match="QUIPU_TENANT"):
+        Client(proxy.address)
+
+
 def test_bad_configuration() -> None:
     addresses = ["", [], "host", "host:99999", "a..b:1", "ftp://host", "http://host?a", "http://user:secret@host"]
     configurations: list[dict[str, Any]] = [
         *({"servers": address} for address in addresses),
         {"servers": "http://host", "tls": ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)},
+        {"tenant": None},
         {"token": "secret\n"},
         {"timeout": 0},
         {"attempt_timeout": float("nan")},

@@ -65,8 +65,8 @@ export class Client {
 
   constructor(options: ClientOptions = {}) {
     if (typeof options !== 'object') throw invalid('options', 'must be an object, such as { servers: url }');
-    const { tenant, ...rest } = { tenant: 'default', ...options };
-    this.tenant = checkName('tenant', tenant);
+    const { tenant, ...rest } = { tenant: process.env.QUIPU_TENANT ?? 'default', ...options };
+    this.tenant = checkName('tenant' in options ? 'tenant' : 'QUIPU_TENANT', tenant);
     this.#retrier = RETRIER in options ? (options[RETRIER] as Retrier) : new Retrier(rest);
   }
 

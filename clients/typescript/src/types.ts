@@ -16,7 +16,7 @@ export interface ClientOptions {
    * the environment variable `QUIPU_SERVER`, or else `127.0.0.1:8080`.
    */
   servers?: string | readonly string[] | undefined;
-  /** The default is `default`. */
+  /** The default is the environment variable `QUIPU_TENANT`, which must not be empty, or else `default`. */
   tenant?: string;
   /** The default is the environment variable `QUIPU_TOKEN`, unless `servers` has an address that its default lacks. */
   token?: string | undefined;

@@ -319,6 +319,15 @@ test("the environment's token goes only to the environment's servers", async (t)
   }
 });
 
+test('the tenant defaults to that of the environment', (t) => {
+  t.after(() => delete process.env.QUIPU_TENANT);
+  process.env.QUIPU_TENANT = 'shop';
+  assert.equal(new Client({ servers: 'a:1' }).tenant, 'shop');
+  process.env.QUIPU_TENANT = '';
+  assert.throws(() => new Client(), /QUIPU_TENANT/);
+  assert.equal(new Client({ tenant: 'own' }).withTenant('other').tenant, 'other');
+});
+
 test('tokens and a private CA', async (t) => {
   const dir = tempDir();
   const [cert, key, authFile] = [join(dir, 'cert'), join(dir, 'key'), `--auth-file=${join(dir, 'tokens')}`];

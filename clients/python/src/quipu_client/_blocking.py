@@ -6,6 +6,7 @@ import copy
 import inspect
 import ssl
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
+from types import EllipsisType
 from typing import Any, Concatenate, ParamSpec, TypeVar, cast
 
 from ._client import DEFAULT_ATTEMPT_TIMEOUT, DEFAULT_TIMEOUT, AsyncClient
@@ -66,7 +67,8 @@ class Client:
     Args:
         servers: Addresses as host:port or URLs, in a sequence or separated by commas. A retry goes to the next one.
             The default is the environment variable QUIPU_SERVER, or else 127.0.0.1:8080.
-        tenant: The tenant of all calls.
+        tenant: The tenant of all calls. The default is the environment variable QUIPU_TENANT, which must not be
+            empty, or else "default".
         token: The secret of a token, if the cluster requires one. The default is the environment variable
             QUIPU_TOKEN, unless servers has an address that its own default lacks.
         tls: Enables TLS with these settings. An https URL needs none if a public authority signed its certificate.
@@ -79,7 +81,7 @@ class Client:
         self,
         servers: str | Sequence[str] | None = None,
         *,
-        tenant: str = "default",
+        tenant: str | EllipsisType = ...,
         token: str | None = None,
         tls: ssl.SSLContext | None = None,
         timeout: float = DEFAULT_TIMEOUT,

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import copy
 import hashlib
+import os
 import ssl
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
 from dataclasses import replace
@@ -68,12 +69,14 @@ class AsyncClient:
         self,
         servers: str | Sequence[str] | None = None,
         *,
-        tenant: str = "default",
+        tenant: str | EllipsisType = ...,
         token: str | None = None,
         tls: ssl.SSLContext | None = None,
         timeout: float = DEFAULT_TIMEOUT,
         attempt_timeout: float = DEFAULT_ATTEMPT_TIMEOUT,
     ) -> None:
+        if tenant is ...:  # None stays an error, because it may be the result of a failed lookup
+            tenant = check_text("QUIPU_TENANT", os.environ.get("QUIPU_TENANT", "default"))
         self._tenant = check_text("tenant", tenant)
         self._cluster = Cluster(servers, token, tls, timeout, attempt_timeout, self._new_transport())
 
