@@ -26,12 +26,8 @@ func TestStoreReleaseOpenAPI(t *testing.T) {
 
 // TestOpenAPIIsCompatible checks that this build breaks no client that was generated from a release's document.
 func TestOpenAPIIsCompatible(t *testing.T) {
-	releases, _ := filepath.Glob(repo.Path(t, "e2e/testdata/releases/*"))
-	if len(releases) == 0 {
-		t.Fatal("no stored release")
-	}
 	current := currentOpenAPI(t)
-	for _, dir := range releases {
+	for _, dir := range e2e.ReleaseDirs(t) {
 		stored, err := os.ReadFile(filepath.Join(dir, "openapi.json"))
 		if err != nil {
 			t.Fatal(err)
