@@ -22,6 +22,7 @@ jobs:
       - uses: actions/checkout@v6
         with:
           persist-credentials: false
+          fetch-depth: 0 # the tests need the commits of earlier releases, and could not fetch from a private repository
       - uses: actions/setup-node@v6
         with:
           node-version: 20 # the oldest release that clients/typescript supports
