@@ -11,11 +11,12 @@ import (
 	"errors"
 	"regexp"
 
+	"github.com/quipudb/quipu/internal/api/respapi/resp"
 	"github.com/quipudb/quipu/internal/limit"
 )
 
 var (
-	errOtherProtocol = errors.New("this port expects the Redis protocol")
+	errOtherProtocol = resp.ProtocolError("this port expects the Redis protocol")
 
 	// requestLine matches the first line of HTTP and of the protocols that copy its syntax. Their methods can be
 	// the names of commands, as in "DEL /a HTTP/1.1".

@@ -141,7 +141,7 @@ func TestProtocolErrors(t *testing.T) {
 			{"*1\r\n:1\r\n", "-ERR Protocol error: expected '$', got ':'\r\n"},
 			{"*99999999999\r\n", "-ERR Protocol error: invalid multibulk length\r\n"},
 			{"GET \"a\r\n", "-ERR Protocol error: unbalanced quotes in request\r\n"},
-			{"\x16\x03\x01\x00", "-ERR this port expects the Redis protocol\r\n"},
+			{"\x16\x03\x01\x00", "-ERR Protocol error: this port expects the Redis protocol\r\n"},
 			{"PNG\r\nPING\r\n", "-ERR unknown command 'PNG': a connection must begin with a known command\r\n"},
 			{"PING\r\n*1\r\n$x\r\n", "+PONG\r\n-ERR Protocol error: invalid bulk length\r\n"},
 		} {

@@ -15,10 +15,10 @@ import (
 // ErrIncomplete means that the parser needs more input.
 var ErrIncomplete = errors.New("incomplete command")
 
-// protocolError is a parse error that closes the connection. Its text follows Redis.
-type protocolError string
+// ProtocolError is a parse error that closes the connection. Its text follows Redis.
+type ProtocolError string
 
-func (e protocolError) Error() string { return "Protocol error: " + string(e) }
+func (e ProtocolError) Error() string { return "Protocol error: " + string(e) }
 
 // Parser is an incremental parser of RESP commands. It keeps its position in a partly received
 // command, so that a large command that arrives in small pieces does not take quadratic time. After
@@ -61,10 +61,10 @@ func (p *Parser) Parse(buf []byte, args [][]byte, authenticated bool) ([][]byte,
 			return args, 0, err
 		}
 		if count > limit.ParsedArgs {
-			return args, 0, protocolError("invalid multibulk length")
+			return args, 0, ProtocolError("invalid multibulk length")
 		}
 		if !authenticated && count > maxUnauthenticatedArgs {
-			return args, 0, protocolError("unauthenticated multibulk length")
+			return args, 0, ProtocolError("unauthenticated multibulk length")
 		}
 		p.pos = pos
 		p.remaining = max(count, 0)
@@ -73,7 +73,7 @@ func (p *Parser) Parse(buf []byte, args [][]byte, authenticated bool) ([][]byte,
 	for p.remaining > 0 {
 		from, to, err := parseBulk(buf, p.pos)
 		if !authenticated && to > maxUnauthenticatedBytes {
-			return args, 0, protocolError("unauthenticated bulk length")
+			return args, 0, ProtocolError("unauthenticated bulk length")
 		}
 		if err != nil {
 			return args, 0, err
@@ -125,19 +125,19 @@ func parseBulk(buf []byte, pos int) (from, to int, err error) {
 		return 0, 0, incompleteOrTooBig(len(buf))
 	}
 	if buf[pos] != '$' {
-		return 0, 0, protocolError("expected '$', got '" + string(buf[pos:pos+1]) + "'")
+		return 0, 0, ProtocolError("expected '$', got '" + string(buf[pos:pos+1]) + "'")
 	}
 	n, from, err := parseLength(buf, pos+1, "invalid bulk length")
 	if err != nil {
 		return 0, 0, err
 	}
 	if n < 0 || n > limit.CommandBytes {
-		return 0, 0, protocolError("invalid bulk length")
+		return 0, 0, ProtocolError("invalid bulk length")
 	}
 	to = from + n
 	if to+len("\r\n") > len(buf) {
 		if to > limit.CommandBytes {
-			return 0, 0, protocolError("too big command")
+			return 0, 0, ProtocolError("too big command")
 		}
 		return from, to, ErrIncomplete
 	}
@@ -146,7 +146,7 @@ func parseBulk(buf []byte, pos int) (from, to int, err error) {
 
 func incompleteOrTooBig(n int) error {
 	if n > limit.CommandBytes {
-		return protocolError("too big command")
+		return ProtocolError("too big command")
 	}
 	return ErrIncomplete
 }
@@ -156,7 +156,7 @@ const maxLengthDigits = 11
 
 // parseLength parses a CRLF-terminated number at buf[pos:] and returns it with the offset of the next
 // line. It returns errInvalid if the number is malformed.
-func parseLength(buf []byte, pos int, errInvalid protocolError) (n, next int, err error) {
+func parseLength(buf []byte, pos int, errInvalid ProtocolError) (n, next int, err error) {
 	i, negative := pos, false
 	if i < len(buf) && buf[i] == '-' {
 		negative = true
@@ -189,14 +189,14 @@ func parseInline(buf []byte, args [][]byte) ([][]byte, int, error) {
 	end := bytes.IndexByte(buf[:min(len(buf), limit.InlineBytes+1)], '\n')
 	if end < 0 {
 		if len(buf) > limit.InlineBytes {
-			return args, 0, protocolError("too big inline request")
+			return args, 0, ProtocolError("too big inline request")
 		}
 		return args, 0, ErrIncomplete
 	}
 	line := bytes.TrimSuffix(buf[:end], []byte("\r"))
 	args, ok := splitLine(line, args)
 	if !ok {
-		return args, 0, protocolError("unbalanced quotes in request")
+		return args, 0, ProtocolError("unbalanced quotes in request")
 	}
 	return args, end + 1, nil
 }
