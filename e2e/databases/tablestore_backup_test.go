@@ -31,6 +31,7 @@ func testTableStoreBackup(t *testing.T, source, target e2e.Database) {
 		for _, variable := range append(db.Env, e2e.LongTimeouts...) {
 			name, value, _ := strings.Cut(variable, "=")
 			t.Setenv(name, value)
+			defer os.Unsetenv(name) // a command for another store would reject this database's address
 		}
 		if out, code := nodes[0].Run(append(args, db.Args...)...); code != wantCode || !strings.Contains(out, want) {
 			t.Fatalf("quipu %v: got exit code %d, want %d and %q:\n%s", args, code, wantCode, want, out)
