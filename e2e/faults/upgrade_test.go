@@ -3,89 +3,116 @@
 package faults
 
 import (
-	"context"
-	"net"
+	"fmt"
 	"strings"
 	"testing"
 
 	"github.com/redis/go-redis/v9"
 
 	"github.com/quipudb/quipu/e2e"
+	"github.com/quipudb/quipu/internal/store"
 	"github.com/quipudb/quipu/internal/testutil/poll"
 	"github.com/quipudb/quipu/internal/testutil/repo"
 )
 
-// TestRollingUpgrade checks that a cluster can be upgraded one node at a time under load. The ledger
-// version must be raised only after all members support it, and the old binary must then fail to
-// start. The build tag "nextrelease" simulates the new binary.
-func TestRollingUpgrade(t *testing.T) {
-	next := repo.Binary(t, "testhooks", "nextrelease")
-	c := newIsolatedCluster(t)
-	for range 3 {
-		c.addHost()
-	}
-	c.StartAll()
+// TestNextRelease checks how this build treats a future release with a higher ledger version, which the build tag
+// nextrelease simulates. The suite e2e/upgrade covers the real previous release.
+func TestNextRelease(t *testing.T) {
+	t.Run("raft", func(t *testing.T) { checkNextRelease(t, e2e.StartLoopbackCluster(t, 3)) })
+	e2e.OnTableStores(t, func(t *testing.T, db e2e.Database) {
+		checkNextRelease(t, &db.StartCluster(t, 3, 4).Cluster)
+		if out, err := db.Run("check"); err == nil || !strings.Contains(out, "use a newer release") {
+			t.Errorf("store check of the old release: got %v, want a refusal:\n%s", err, out)
+		}
+	})
+}
+
+// checkNextRelease upgrades a cluster of three nodes under load, and rolls it back before and after the upgrade is
+// finished.
+func checkNextRelease(t *testing.T, c *e2e.Cluster) {
+	const oldVersion, newVersion = store.LatestVersion, store.LatestVersion + 1
+	current, next := e2e.Binary, repo.Binary(t, "testhooks", "nextrelease")
 	const clients, seed = 4, 1
 	load := c.StartWorkload(clients, seed)
-	versionRaised := func() bool {
-		for _, n := range c.Nodes {
-			if strings.Contains(n.Out.String(), "upgrading ledger version") {
-				return true
-			}
+	restartAs := func(binary string, nodes ...*e2e.Server) {
+		for _, n := range nodes {
+			n.Stop()
+			n.Binary = binary
+			n.Start()
+			c.WaitAllReady()
+			load.WaitForAcks(100)
 		}
-		return false
 	}
-	// In the new binary, an add to a field requires the new ledger version. The first node is upgraded first.
-	addToField := func() (int64, error) {
-		dial := func(_ context.Context, _, addr string) (net.Conn, error) { return c.Nodes[0].Dial(addr) }
-		client := redis.NewClient(&redis.Options{
-			Addr: c.Nodes[0].RESPAddr, Dialer: dial, DB: 1, MaxRetries: -1, ReadTimeout: e2e.WaitTimeout,
-		})
-		defer client.Close()
-		return client.HIncrBy(t.Context(), "views", "home", 1).Result()
-	}
+	first, last := c.Nodes[0], c.Nodes[2]
 
-	for i, n := range c.Nodes {
-		if i > 0 {
-			poll.Until(t, "a hash to be rejected", func() bool {
-				_, err := addToField()
-				rejected := redis.HasErrorPrefix(err, "TRYAGAIN")
-				if !rejected && !redis.HasErrorPrefix(err, "UNKNOWN") { // an election can cause a timeout
-					t.Fatalf("HINCRBY with %d of %d nodes upgraded: got %v, want TRYAGAIN", i, len(c.Nodes), err)
-				}
-				return rejected
-			})
-		}
-		load.WaitForAcks(100)
-		if versionRaised() {
-			t.Fatalf("the version was raised with %d of %d nodes upgraded", i, len(c.Nodes))
-		}
-		n.Stop()
-		n.Binary = next
-		n.Start()
-		c.WaitAllReady()
-		c.WaitForVoters(3)
+	restartAs(next, first, c.Nodes[1])
+	waitForVersion(t, c, oldVersion, true /* unfinished */)
+	if err := useNewFeature(t, first); !strings.Contains(fmt.Sprint(err), "quipu upgrade finish") {
+		t.Errorf("a new feature during the upgrade: got %v, want an error that names the command", err)
 	}
-	poll.Until(t, "the ledger version to be raised", versionRaised)
-	poll.Until(t, "a hash to be accepted", func() bool {
-		value, err := addToField()
-		if err == nil && value != 1 {
-			t.Errorf("got the value %d, want 1, because the rejected adds must have no effect", value)
+	expectRefusal := func(through *e2e.Server) {
+		t.Helper()
+		want := fmt.Sprintf("node %q supports at most version %d", last.Name, oldVersion)
+		if out, code := through.Run("upgrade", "finish", "--yes"); code == 0 || !strings.Contains(out, want) {
+			t.Errorf("upgrade finish through %s: got exit code %d, want %q:\n%s", through.Name, code, want, out)
 		}
-		return err == nil || redis.HasErrorPrefix(err, "UNKNOWN") // a retry could count twice
-	})
-	load.WaitForAcks(100)
+	}
+	expectRefusal(first)
+	expectRefusal(last)
+	last.Stop()
+	c.WaitAllReady()
+	expectRefusal(first)
+	last.Binary = next
+	last.Start()
 
-	downgraded := c.Nodes[0]
-	downgraded.Stop()
-	downgraded.Binary = ""
-	downgraded.StartAsync()
-	if code := downgraded.Wait(); code == 0 || !strings.Contains(downgraded.Out.String(), "newer release") {
-		t.Errorf("old binary on upgraded data: got exit code %d, want a version error:\n%s", code, downgraded.Out.String())
+	restartAs(current, c.Nodes...)
+	waitForVersion(t, c, oldVersion, false /* unfinished */)
+
+	restartAs(next, c.Nodes...)
+	first.MustRun("upgrade", "finish", "--yes")
+	last.MustRun("upgrade", "finish", "--yes")
+	if err := useNewFeature(t, c.Nodes[1]); err != nil {
+		t.Errorf("a new feature after the upgrade: %v", err)
 	}
-	downgraded.Binary = next
-	downgraded.Start()
+	waitForVersion(t, c, newVersion, false /* unfinished */)
+
+	first.Stop()
+	first.Binary = current
+	first.MustBeRejected(fmt.Sprintf("version %d, but this release supports at most version %d", newVersion, oldVersion))
+	first.Binary = next
+	first.Start()
 	c.WaitAllReady()
 	load.WaitForAcks(100)
-	c.Verify(load)
+	c.VerifyHistory(load)
+}
+
+// useNewFeature sends a command that needs the next release's version, and returns its error. The other command of its
+// pipeline must succeed.
+func useNewFeature(t *testing.T, n *e2e.Server) error {
+	client := redis.NewClient(&redis.Options{Addr: n.RESPAddr, DB: 1, MaxRetries: -1, ReadTimeout: e2e.WaitTimeout})
+	defer client.Close()
+	pipeline := client.Pipeline()
+	newCommand, oldCommand := pipeline.HIncrBy(t.Context(), "views", "home", 1), pipeline.Incr(t.Context(), "hits")
+	_, _ = pipeline.Exec(t.Context()) // each command has its error
+	if err := oldCommand.Err(); err != nil {
+		t.Errorf("INCR beside a new feature: %v", err)
+	}
+	if newCommand.Err() == nil && newCommand.Val() != 1 {
+		t.Errorf("got the value %d, want 1, because the rejected command must have no effect", newCommand.Val())
+	}
+	return newCommand.Err()
+}
+
+// waitForVersion waits until every node shows the ledger version, and whether an upgrade is unfinished.
+func waitForVersion(t *testing.T, c *e2e.Cluster, version int, unfinished bool) {
+	t.Helper()
+	for _, n := range c.Nodes {
+		poll.Until(t, fmt.Sprintf("node %s to show version %d", n.Name, version), func() bool {
+			list := n.MustRun("node", "list")
+			metrics, _ := n.Metrics()
+			return strings.Contains(list, fmt.Sprintf("Ledger version: %d\n", version)) &&
+				strings.Contains(list, "quipu upgrade finish") == unfinished &&
+				metrics["quipu_ledger_version"] == float64(version) && (metrics["quipu_upgrade_unfinished"] == 1) == unfinished
+		})
+	}
 }

@@ -16,6 +16,7 @@ import (
 
 	"github.com/quipudb/quipu/clients/go/client"
 	"github.com/quipudb/quipu/internal/ledger/backupfile"
+	"github.com/quipudb/quipu/internal/store"
 	"github.com/quipudb/quipu/internal/wire"
 )
 
@@ -209,6 +210,7 @@ func (c *backupCmd) addToDir(ctx context.Context, cl *client.Client) error {
 		return err
 	}
 	var added backupfile.Entry
+	var unverified error
 	err := c.save(ctx, cl, dir.TempPattern(), func(temp *os.File, info backupfile.Info) (string, error) {
 		if err := c.checkNotReplaced(info.Cluster); err != nil {
 			return "", err
@@ -217,10 +219,12 @@ func (c *backupCmd) addToDir(ctx context.Context, cl *client.Client) error {
 			return "", err
 		}
 		_, err := backupfile.Verify(ctx, newProgressReader(temp))
-		if errors.Is(err, backupfile.ErrInvalid) {
-			err = sourceError{err}
-		}
-		if err != nil {
+		switch {
+		case errors.Is(err, store.ErrIncompatible): // its checksum is right, and a job may be upgraded after the nodes
+			unverified = err
+		case errors.Is(err, backupfile.ErrInvalid):
+			return "", sourceError{fmt.Errorf("verify the backup: %w", err)}
+		case err != nil:
 			return "", fmt.Errorf("verify the backup: %w", err)
 		}
 		if info.ID == "" {
@@ -236,6 +240,11 @@ func (c *backupCmd) addToDir(ctx context.Context, cl *client.Client) error {
 
 	// From here on, a failure must not fail the command. A scheduler would retry, and each retry would
 	// displace an older backup.
+	if unverified != nil {
+		fmt.Fprintln(os.Stderr, "warning: the backup was kept, but only its checksum could be verified, "+
+			"so no older backup was deleted and the cluster was not told:", unverified)
+		return nil
+	}
 	if err := c.call(ctx, cl, http.MethodPost, "/v1/backup/verified", new(json.RawMessage)); err != nil {
 		fmt.Fprintln(os.Stderr, "warning: the backup is good, but the cluster could not record its time:", err)
 	}
@@ -328,7 +337,7 @@ func (c *backupCmd) checkHeader(ctx context.Context, backup io.Reader) (io.Reade
 		return backup, nil
 	}
 	var consumed bytes.Buffer
-	header, err := backupfile.NewReader(ctx, io.TeeReader(backup, &consumed))
+	header, err := backupfile.ReadInfo(ctx, io.TeeReader(backup, &consumed))
 	if err != nil {
 		return nil, err
 	}

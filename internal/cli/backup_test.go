@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"github.com/quipudb/quipu/internal/ledger/backupfile"
+	"github.com/quipudb/quipu/internal/raftstore/datadir"
 )
 
 func httpGet(t *testing.T, url string) []byte {
@@ -85,6 +86,47 @@ func TestBackupToDirectory(t *testing.T) {
 		run(t, "backup "+args, exitUsage)
 	}
 	expectExit(t, "backup --dir "+dir+"/unmounted", exitFailure, "no such file")
+}
+
+// TestBackupOfNewerRelease checks that a backup job keeps working if the nodes are upgraded before it, and that the
+// other commands do not call its backups corrupt.
+func TestBackupOfNewerRelease(t *testing.T) {
+	original, err := backupfile.NewReader(t.Context(), bytes.NewReader(httpGet(t, "http://"+startNode(t)+"/v1/backup")))
+	if err != nil {
+		t.Fatal(err)
+	}
+	info := original.Info
+	info.LedgerVersion++
+	var archive bytes.Buffer
+	w, err := backupfile.NewWriter(&archive, info)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := w.Finish(); err != nil {
+		t.Fatal(err)
+	}
+	dir, old := olderBackups(t, archive.Bytes())
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if r.Method == http.MethodPost {
+			t.Errorf("got a request for %s, but the backup was not verified", r.URL.Path)
+		}
+		w.Write(archive.Bytes())
+	}))
+	defer server.Close()
+
+	versions := fmt.Sprintf("has ledger version %d, but this release supports at most version %d",
+		info.LedgerVersion, original.LedgerVersion)
+	expectExit(t, fmt.Sprintf("backup --keep 1 --dir %s --server %s --cluster %s", dir, server.URL, info.Cluster), 0, versions)
+	listed := strings.Fields(run(t, "backup --list --dir "+dir, 0))
+	if len(listed) != len(old)+1 {
+		t.Fatalf("got the backups %q, want %q and a new one", listed, old)
+	}
+	newest, data := listed[len(old)], filepath.Join(t.TempDir(), "data")
+	expectExit(t, "verify "+newest, exitFailure, versions)
+	expectExit(t, "restore "+newest+" --data "+data, exitFailure, versions)
+	if datadir.HasNodeData(data) {
+		t.Error("the restore has left data behind")
+	}
 }
 
 // TestFailedBackupChangesNothing checks that a failed run leaves the directory as it was, and records no time.

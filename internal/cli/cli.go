@@ -64,6 +64,7 @@ type commands struct {
 	Node     nodeCmd     `cmd:"" group:"admin" help:"Inspect, remove or repair cluster nodes."`
 	Token    tokenCmd    `cmd:"" group:"admin" help:"Create, list or revoke access tokens."`
 	Clock    clockCmd    `cmd:"" group:"admin" help:"Inspect or repair log time, the cluster's clock."`
+	Upgrade  upgradeCmd  `cmd:"" group:"admin" help:"Finish an upgrade, once every node runs the new release."`
 	Health   healthCmd   `cmd:"" group:"admin" help:"Exit with 0 if a node is ready, and say if it is read-only."`
 	Backup   backupCmd   `cmd:"" group:"admin" help:"Write an online backup to a file, or add one to a directory."`
 	Restore  restoreCmd  `cmd:"" group:"admin" help:"Restore a backup into a new data directory or table store."`

@@ -13,6 +13,7 @@ import (
 
 	"github.com/quipudb/quipu/internal/network/tlsconfig"
 	"github.com/quipudb/quipu/internal/node"
+	"github.com/quipudb/quipu/internal/store"
 	"github.com/quipudb/quipu/internal/tablestore"
 	"github.com/quipudb/quipu/internal/tablestore/bigtable"
 	"github.com/quipudb/quipu/internal/tablestore/cassandra"
@@ -330,10 +331,25 @@ func (c *storeCheckCmd) Run(ctx context.Context) error {
 	for _, f := range findings {
 		fmt.Println(f.Problem + ": " + f.Remedy)
 	}
+	if err := checkCompatible(ctx, db); errors.Is(err, store.ErrIncompatible) || err != nil && len(findings) == 0 {
+		return err // otherwise a finding explains why the store cannot be opened
+	}
 	if len(findings) > 0 {
 		return fmt.Errorf("%s may not meet Quipu's requirements", db.Location)
 	}
 	fmt.Printf("%s meets Quipu's requirements\n", db.Location)
+	return nil
+}
+
+func checkCompatible(ctx context.Context, db *database) error {
+	t, err := db.Open(ctx)
+	if err != nil {
+		return err
+	}
+	defer t.Close()
+	if err := tablestore.CheckCompatible(ctx, t); err != nil {
+		return fmt.Errorf("%s: %w", db.Location, err)
+	}
 	return nil
 }
 

@@ -45,7 +45,7 @@ func (c *nodeListCmd) Run(ctx context.Context, cl *client.Client) error {
 	if err := writeNodeTable(os.Stdout, list.Nodes); err != nil {
 		return err
 	}
-	fmt.Printf("\nCluster ID: %s\n", list.Cluster)
+	fmt.Printf("\n%sCluster ID: %s\n", describeLedgerVersion(list.LedgerStatus), list.Cluster)
 	return nil
 }
 

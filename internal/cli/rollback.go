@@ -73,7 +73,7 @@ func (c *backupCmd) request(ctx context.Context, cl *client.Client) (io.ReadClos
 
 	path := c.earlier[i].path
 	err = checkChecksum(ctx, path)
-	if errors.Is(err, backupfile.ErrInvalid) && !errors.Is(err, backupfile.ErrFormat) { // the ID itself may be damaged
+	if errors.Is(err, backupfile.ErrInvalid) { // the ID itself may be damaged
 		return nil, fmt.Errorf("the cluster at %s may have lost acknowledged writes: "+
 			"it has no record of the damaged backup %s (%v)\n"+
 			"if a snapshot of its disks or database was restored, see QuipuRolledBack in docs/guides/recovery.md; "+

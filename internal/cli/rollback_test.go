@@ -51,7 +51,7 @@ func TestBackupChecksDirectory(t *testing.T) {
 		{name: "dated in the future", file: lost, age: -time.Hour, wantError: loss},
 		{name: "many clusters", file: lost, age: time.Hour, otherClusters: 300, wantError: loss},
 		{
-			name: "next release", file: bytes.Replace(lost, []byte(`"format": 3`), []byte(`"format": 4`), 1),
+			name: "next release", file: fixChecksum(bytes.Replace(lost, []byte(`"format": 3`), []byte(`"format": 4`), 1)),
 			age: time.Hour, wantError: loss,
 		},
 		{name: "damaged ID", file: damaged, age: time.Hour, wantError: "no record of the damaged backup "},

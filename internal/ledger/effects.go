@@ -111,6 +111,17 @@ func (sm *machine) position(e *Entry) Position {
 	return Position{e.Index, e.Term, sm.meta.checksum + uint64(e.Timestamp)}
 }
 
+// DisagreesWith reports whether e, the next entry, was evaluated for its place in the log, but by a node that got other
+// results for the earlier entries. Apply would skip e.
+func (l *Ledger) DisagreesWith(e *Entry) bool {
+	if p := e.Evaluated; p.Index != e.Index || p.Term != e.Term {
+		return false
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return e.Evaluated != l.machine.position(e)
+}
+
 // applyCall is like applyOnce for a call or its effects. In a fork, it evaluates the call.
 func (sm *machine) applyCall(r *store.Record, out *store.RecordResult) {
 	op := &r.Op

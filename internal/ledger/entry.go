@@ -3,7 +3,6 @@ package ledger
 import (
 	"encoding/binary"
 	"errors"
-	"fmt"
 	"math"
 	"unsafe"
 
@@ -32,7 +31,7 @@ const (
 	// EntryNewCluster clears the membership and ends all incarnations. A restore applies it directly;
 	// it never appears in a log.
 	EntryNewCluster
-	// EntryVersion raises the ledger version. See MaxVersion.
+	// EntryVersion raises the ledger version. See store.FirstVersion.
 	EntryVersion
 	// EntryRewind sets log time back. See rewind.go.
 	EntryRewind
@@ -255,10 +254,8 @@ var ErrMalformed = errors.New("malformed log entry")
 // entry must stay readable even if those limits change.
 func DecodeEntry(data []byte, e *Entry) error {
 	d := decoder{data: data}
-	version := d.byte()
-	if d.err == nil && version != entryFormat {
-		return fmt.Errorf("unsupported log entry format %d (supported: %d): use the release that wrote it",
-			version, entryFormat)
+	if err := store.CheckFormat("the log entry", int(d.byte()), entryFormat); err != nil && d.err == nil {
+		return err
 	}
 	index, term, b := e.Index, e.Term, e.Batch
 	*e = Entry{Index: index, Term: term, Type: EntryType(d.byte()), Timestamp: d.varint()}
@@ -314,6 +311,15 @@ func DecodeEntry(data []byte, e *Entry) error {
 		d.fail()
 	}
 	return d.err
+}
+
+// CheckEntry returns an error unless this build can apply an encoded entry.
+func CheckEntry(data []byte) error {
+	var e Entry
+	if err := DecodeEntry(data, &e); err != nil {
+		return err
+	}
+	return CheckVersion("the log entry", e.Version)
 }
 
 const (

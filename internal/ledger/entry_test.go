@@ -138,7 +138,7 @@ func FuzzApplyEntry(f *testing.F) {
 		tl.exec(op(store.OpGet, "x", 0))
 		e.Index, e.Term = 4, 1 // after newTestLedger's two log entries and the batch above
 		e.Incarnation, e.Sequence, e.Evaluated = testIncarnation, 2, Position{}
-		if _, err := tl.Apply(&e); errors.Is(err, errVersion) {
+		if _, err := tl.Apply(&e); errors.Is(err, store.ErrIncompatible) {
 			return // the entry requires a newer release
 		} else if err != nil {
 			t.Fatal(err)

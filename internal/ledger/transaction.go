@@ -176,8 +176,8 @@ func (tx *transaction) apply(op *store.Op) store.Result {
 		return store.Result{Code: quipu.CodeInvalid}
 	}
 	if !supports(f.meta.version, op) {
-		tx.fail(quipu.CodeNotReady)
-		return store.Result{Code: quipu.CodeNotReady}
+		tx.fail(quipu.CodeUpgradeUnfinished)
+		return store.Result{Code: quipu.CodeUpgradeUnfinished}
 	}
 	if op.Kind.IsRead() {
 		return f.applyOp(op, store.Hash(op.Tenant, op.Name))

@@ -18,6 +18,7 @@ import (
 type Report struct {
 	Index       uint64         `json:"index"`
 	LogTime     int64          `json:"logTime"`
+	Version     uint64         `json:"ledgerVersion"`
 	LastNumber  uint64         `json:"lastNumber"`
 	Names       int64          `json:"names"` // like Items, it excludes hidden names
 	Items       int64          `json:"items"`
@@ -58,7 +59,8 @@ var ErrInconsistent = errors.New("inconsistent data")
 
 // verifyValues is Verify without Pebble's checks of its own files, which take most of the time.
 func verifyValues(ctx context.Context, disk *pebblekv.Storage, m *meta) (Report, error) {
-	v := verifier{disk: disk, meta: m, report: Report{Index: m.index, LogTime: m.time, LastNumber: m.opNumber}}
+	v := verifier{disk: disk, meta: m}
+	v.report = Report{Index: m.index, LogTime: m.time, Version: m.version, LastNumber: m.opNumber}
 	err := v.run(ctx)
 	if len(v.errs) > 0 {
 		err = fmt.Errorf("%w: %w", ErrInconsistent, errors.Join(append(v.errs, err)...))

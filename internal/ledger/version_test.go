@@ -25,16 +25,20 @@ func TestNextVersion(t *testing.T) {
 	old, next := op(store.OpAdd, "old", 1), op(store.OpAdd, "next", 1)
 	cl := newCallLedger(t, procedures{"next": incrementThen(func(tx store.Tx) string { do(tx, next); return "" })})
 	var gate VersionGate
-	err := gate.Check([]store.Op{old, next}, cl.Version)
-	if !errors.Is(err, quipu.ErrNotReady) || !gate.Allows([]store.Op{old}) {
+	version := func() (uint64, error) { return cl.Version(), nil }
+	unavailable := func() (uint64, error) { return 0, quipu.ErrUnavailable }
+	err := gate.Check([]store.Op{old, next}, version)
+	if e, ok := errors.AsType[store.VersionError](err); !ok || !e.Supports(&old) || e.Supports(&next) {
 		t.Errorf("before the upgrade: got %v, want only the new operation to be rejected", err)
 	}
-	cl.expect("not-ready", callOp("next"))
+	if err := gate.Check([]store.Op{next}, unavailable); !errors.Is(err, quipu.ErrUnavailable) {
+		t.Errorf("with an unknown version: got %v, want the error of the read, which a client retries", err)
+	}
+	cl.expect("upgrade-unfinished", callOp("next"))
 
 	cl.apply(&Entry{Index: cl.meta.index + 1, Type: EntryVersion, Version: MaxVersion})
-	// A failed query does not close the gate.
-	for _, version := range []func() uint64{cl.Version, func() uint64 { return 0 }} {
-		if err := gate.Check([]store.Op{old, next}, version); err != nil {
+	for _, read := range []func() (uint64, error){version, unavailable} { // the second read is not needed
+		if err := gate.Check([]store.Op{old, next}, read); err != nil {
 			t.Errorf("after the upgrade: %v", err)
 		}
 	}
@@ -44,8 +48,8 @@ func TestNextVersion(t *testing.T) {
 
 	cl.restart()
 	MaxVersion = current
-	if _, err := New(t.Context(), cl.memory, Options{}); !errors.Is(err, errVersion) {
-		t.Errorf("after a downgrade: got %v, want %v", err, errVersion)
+	if _, err := New(t.Context(), cl.memory, Options{}); !errors.Is(err, store.ErrIncompatible) {
+		t.Errorf("after a downgrade: got %v, want %v", err, store.ErrIncompatible)
 	}
 }
 
@@ -55,9 +59,22 @@ func TestOtherFormats(t *testing.T) {
 		state, entry := new(meta).encode(nil), AppendEntry(nil, &Entry{Type: EntryTime})
 		state[0], entry[0] = byte(stateFormat+offset), byte(entryFormat+offset)
 		for _, err := range []error{new(meta).decode(state), DecodeEntry(entry, new(Entry))} {
-			if err == nil || errors.Is(err, ErrMalformed) || !strings.Contains(err.Error(), "use the release that wrote it") {
+			if !errors.Is(err, store.ErrIncompatible) || errors.Is(err, ErrMalformed) {
 				t.Errorf("format %+d: got %v, want an error about the format", offset, err)
 			}
+		}
+	}
+}
+
+func TestUpgradeTarget(t *testing.T) {
+	next := MaxVersion + 1
+	if got, err := UpgradeTarget(map[string]uint64{"a": next, "b": next}); got != next || err != nil {
+		t.Errorf("with only new nodes: got %d, %v; want %d", got, err, next)
+	}
+	_, err := UpgradeTarget(map[string]uint64{"new": next, "old": MaxVersion, "silent": 0})
+	for node, want := range map[string]bool{`"new"`: false, `"old"`: true, `"silent"`: true} {
+		if err == nil || strings.Contains(err.Error(), node) != want {
+			t.Errorf("got %v, want it to name node %s: %t", err, node, want)
 		}
 	}
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"slices"
 	"time"
 
 	"github.com/quipudb/quipu/internal/api/httpapi"
@@ -37,6 +38,8 @@ type storeBackend interface {
 	info() wire.StoreInfo
 	collect(emit emitFunc)
 
+	// LedgerVersions returns the lowest and the highest version of the store's ledgers, or zeros if they are unknown.
+	LedgerVersions() (lowest, highest uint64)
 	// Backup writes a backup whose header has the given ID.
 	Backup(ctx context.Context, w io.Writer, id string) error
 
@@ -46,6 +49,7 @@ type storeBackend interface {
 	TransferTo(ctx context.Context, name string) error
 	Clock() (wire.Clock, error)
 	ResetClock(ctx context.Context) error
+	FinishUpgrade(ctx context.Context) error
 }
 
 // commitPool is implemented by *pool.Pool and *pool.Router.
@@ -95,6 +99,21 @@ func (c clusterAdmin) Nodes() []wire.Node {
 		nodes[i].Lease = c.leases.state(nodes[i].Name)
 	}
 	return nodes
+}
+
+func (c clusterAdmin) LedgerStatus() wire.LedgerStatus { return ledgerStatus(c.storeBackend) }
+
+func ledgerStatus(b storeBackend) wire.LedgerStatus {
+	lowest, highest := b.LedgerVersions()
+	status := wire.LedgerStatus{LedgerVersion: lowest}
+	supportsHigher := func(n wire.Node) bool { return n.MaxLedgerVersion > highest }
+	switch {
+	case lowest < highest:
+		status.Upgrade = wire.UpgradePartlyFinished
+	case lowest > 0 && slices.ContainsFunc(b.Nodes(), supportsHigher):
+		status.Upgrade = wire.UpgradeUnfinished
+	}
+	return status
 }
 
 func (clusterAdmin) NodeCounters(ctx context.Context, reader store.Reader, name string) (map[string]int64, error) {

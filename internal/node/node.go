@@ -186,7 +186,7 @@ func (n *Node) open(ctx context.Context) (err error) {
 
 	collectors := []collector{
 		n.collectPool, n.collectServers, n.collectOTLP, n.collectMemory, n.collectReloads, n.collectAccess,
-		n.leases.collect, n.store.collect, n.backupRecord().collect, n.collectIdentity,
+		n.leases.collect, n.store.collect, n.backupRecord().collect, n.collectIdentity, n.collectUpgrade,
 	}
 	for _, c := range collectors {
 		n.metrics.registry.MustRegister(c)
@@ -234,8 +234,8 @@ func (n *Node) fail(err error) {
 }
 
 // Failed returns a channel that receives the node's first fatal error. Unless that is
-// raftstore.ErrRemoved, raftstore.ErrRepairable or ErrConfig, the process should exit without calling Stop,
-// because nothing may be written after a failed disk write.
+// raftstore.ErrRemoved, raftstore.ErrRepairable, store.ErrIncompatible or ErrConfig, the process should exit without
+// calling Stop, because nothing may be written after a failed disk write.
 func (n *Node) Failed() <-chan error { return n.failed }
 
 // HTTPAddr returns the address that the HTTP server is bound to.

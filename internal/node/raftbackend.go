@@ -52,7 +52,7 @@ func (r *raftBackend) Nodes() []wire.Node {
 		nodes[i] = wire.Node{
 			Name: m.Name, ID: m.ID, Role: m.Role, State: m.State, Peer: m.Peer, HTTP: m.HTTP, RESP: m.RESP,
 			Incarnation: m.Incarnation, Applied: m.Applied, Lag: m.Lag, LastSeenMs: m.LastSeenMs, Version: m.Version,
-			Condition: string(m.Condition), ReadOnly: m.ReadOnly,
+			Condition: string(m.Condition), ReadOnly: m.ReadOnly, MaxLedgerVersion: m.MaxLedgerVersion,
 		}
 	}
 	return nodes
@@ -78,6 +78,15 @@ func (r *raftBackend) Clock() (wire.Clock, error) {
 
 func (r *raftBackend) ResetClock(ctx context.Context) error {
 	return translateRejection(r.Store.ResetClock(ctx))
+}
+
+func (r *raftBackend) LedgerVersions() (lowest, highest uint64) {
+	version := r.LedgerVersion()
+	return version, version
+}
+
+func (r *raftBackend) FinishUpgrade(ctx context.Context) error {
+	return translateRejection(r.Store.FinishUpgrade(ctx))
 }
 
 // translateRejection converts raftstore.ErrRejected to httpapi.ErrRejected.

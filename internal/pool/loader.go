@@ -3,10 +3,12 @@ package pool
 import (
 	"context"
 	"errors"
+	"slices"
 	"time"
 
 	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/background"
+	"github.com/quipudb/quipu/internal/store"
 )
 
 // loader is a task that loads the data of cold submissions into memory.
@@ -70,7 +72,11 @@ func (l *loader) step() time.Duration {
 	if err != nil {
 		p.releaseQueueSpace(len(s.Ops), s.bytes)
 		p.mu.Unlock()
-		p.completeWithCode(s, errorCode(err))
+		if e, ok := errors.AsType[store.VersionError](err); ok {
+			p.submitSupported(s, e.Supports)
+		} else {
+			p.completeWithCode(s, errorCode(err))
+		}
 		p.mu.Lock()
 		p.markCompleted(1)
 		p.mu.Unlock()
@@ -83,6 +89,30 @@ func (l *loader) step() time.Duration {
 	}
 	l.task.Wake() // continue until the cold queue is empty
 	return background.Never
+}
+
+// submitSupported rejects the operations of s that need a higher ledger version, together with their groups, and submits
+// the others. Those may be unrelated requests that share a pipeline or a batch.
+func (p *Pool) submitSupported(s *Submission, supports func(*store.Op) bool) {
+	s.resizeResults()
+	var supported piece
+	for u := range s.units {
+		if slices.ContainsFunc(u.ops, func(op store.Op) bool { return !supports(&op) }) {
+			p.rejectUnit(s, u, quipu.CodeUpgradeUnfinished)
+		} else {
+			supported.add(u)
+		}
+	}
+	p.Submit(&Submission{
+		Ops: supported.ops, Groups: supported.groups, Requests: s.Requests, Deadline: p.started.Add(s.expiresAt),
+		Done: func(rest *Submission) {
+			for i, index := range supported.indexes {
+				s.Results[index] = rest.Results[i]
+			}
+			s.failure = rest.failure
+			s.Done(s)
+		},
+	})
 }
 
 // errorCode returns the code of a store's error. An error without a code counts as not applied.

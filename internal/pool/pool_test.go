@@ -3,6 +3,7 @@ package pool
 import (
 	"context"
 	"fmt"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -127,6 +128,41 @@ func submit(p *Pool, ops ...store.Op) chan *Submission {
 	done := make(chan *Submission, 1)
 	p.Submit(&Submission{Ops: ops, Done: func(s *Submission) { done <- s }})
 	return done
+}
+
+// oldVersionStore has a ledger version that does not support the name "new".
+type oldVersionStore struct{ *fakeStore }
+
+func isOld(op *store.Op) bool { return op.Name != "new" }
+
+func (oldVersionStore) Resident([]store.Op, []uint64, []uint32) bool { return false }
+
+func (oldVersionStore) Load(_ context.Context, ops []store.Op) error {
+	if slices.ContainsFunc(ops, func(op store.Op) bool { return !isOld(&op) }) {
+		return store.VersionError{Supports: isOld}
+	}
+	return nil
+}
+
+// TestUnsupportedOperationFailsAlone checks that an operation of a higher ledger version fails only its own group.
+func TestUnsupportedOperationFailsAlone(t *testing.T) {
+	f := newFakeStore()
+	p := newPool(t, oldVersionStore{f}, nil)
+	ops := []store.Op{add("new", 1), add("n", 1), add("n", 10), add("new", 1), add("n", 100), add("n", 1000)}
+	groups := []store.Group{{First: 2, Count: 2}, {First: 4, Count: 2}}
+	results := make([]store.Result, len(ops))
+	p.Do(t.Context(), ops, groups, results)
+	var got []string
+	for _, r := range results {
+		got = append(got, fmt.Sprint(r.Code, " ", r.Value))
+	}
+	const rejected = "upgrade-unfinished 0"
+	if want := []string{rejected, "ok 1", rejected, rejected, "ok 101", "ok 1101"}; !slices.Equal(got, want) {
+		t.Errorf("got %q, want %q", got, want)
+	}
+	if r := (<-submit(p, add("new", 1))).Results[0]; r.Code != quipu.CodeUpgradeUnfinished || f.values["new"] != 0 {
+		t.Errorf("got %v and the value %d, want a rejection without effect", r.Code, f.values["new"])
+	}
 }
 
 // TestConcurrentAddsReturnDistinctValues checks that n concurrent increments of one counter return the

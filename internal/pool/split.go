@@ -20,6 +20,49 @@ type piece struct {
 // isDropAll reports whether the piece is one shard's copy of an OpDropAll, which never shares a piece.
 func (p *piece) isDropAll() bool { return p.ops[0].Kind == store.OpDropAll }
 
+// add appends a unit to the piece.
+func (p *piece) add(u unit) {
+	for _, g := range u.group {
+		g.First = len(p.ops)
+		p.groups = append(p.groups, g)
+	}
+	p.ops = append(p.ops, u.ops...)
+	for i := range u.ops {
+		p.indexes = append(p.indexes, u.first+i)
+	}
+}
+
+// unit is a group, or an operation outside of any group. It is never split.
+type unit struct {
+	first int // the position of ops in the submission
+	ops   []store.Op
+	group []store.Group // has at most one element
+}
+
+// units yields the units of s in order, except for empty groups.
+func (s *Submission) units(yield func(unit) bool) {
+	groups := s.Groups
+	for first := 0; first < len(s.Ops); {
+		u := unit{first: first, ops: s.Ops[first : first+1]}
+		if len(groups) > 0 && groups[0].First == first {
+			u.ops, u.group = s.Ops[first:first+groups[0].Count], groups[:1]
+			groups = groups[1:]
+		}
+		if len(u.ops) > 0 && !yield(u) {
+			return
+		}
+		first += len(u.ops)
+	}
+}
+
+// rejectUnit sets the results of a unit of s to a failure code.
+func (p *Pool) rejectUnit(s *Submission, u unit, code quipu.Code) {
+	p.stats.recordFailure(code, len(u.ops))
+	for i := range u.ops {
+		s.Results[u.first+i] = store.Result{Code: code}
+	}
+}
+
 // commitSplit commits s in pieces and fills in s.Results, which must have one element per operation. The
 // shards proceed concurrently, so a stalled shard does not use up the deadline of the others.
 func (r *Router) commitSplit(ctx context.Context, s *Submission) {
@@ -53,50 +96,30 @@ func (r *Router) commitSplit(ctx context.Context, s *Submission) {
 // sets their results.
 func (r *Router) split(s *Submission) (byShard [][]*piece) {
 	byShard = make([][]*piece, len(r.pools))
-	groups := s.Groups
-	for first := 0; first < len(s.Ops); {
-		// The next unit is a group or a single operation.
-		ops, group := s.Ops[first:first+1], groups[:0]
-		if len(groups) > 0 && groups[0].First == first {
-			ops, group, groups = s.Ops[first:first+groups[0].Count], groups[:1], groups[1:]
-		}
-		switch err := r.limits.Check(ops, group); {
-		case len(ops) == 0:
-		case len(group) == 0 && ops[0].Kind == store.OpDropAll:
+	for u := range s.units {
+		switch err := r.limits.Check(u.ops, u.group); {
+		case len(u.group) == 0 && u.ops[0].Kind == store.OpDropAll:
 			for shard := range byShard {
-				byShard[shard] = append(byShard[shard], &piece{ops: ops, indexes: []int{first}})
+				byShard[shard] = append(byShard[shard], &piece{ops: u.ops, indexes: []int{u.first}})
 			}
 		case err != nil:
-			code := errorCode(err)
-			r.pools[0].stats.recordFailure(code, len(ops))
-			for i := range ops {
-				s.Results[first+i] = store.Result{Code: code}
-			}
+			r.pools[0].rejectUnit(s, u, errorCode(err))
 		default:
-			shard := r.shardOf(ops[0].Tenant)
-			byShard[shard] = r.appendUnit(byShard[shard], first, ops, group)
+			shard := r.shardOf(u.ops[0].Tenant)
+			byShard[shard] = r.appendUnit(byShard[shard], u)
 		}
-		first += len(ops)
 	}
 	return byShard
 }
 
-// appendUnit adds ops, which start at index first of the submission, to the last piece or to a new piece.
-// group has at most one element.
-func (r *Router) appendUnit(pieces []*piece, first int, ops []store.Op, group []store.Group) []*piece {
-	size := encodedSize(ops, group)
+// appendUnit adds u to the last piece or to a new piece.
+func (r *Router) appendUnit(pieces []*piece, u unit) []*piece {
+	size := encodedSize(u.ops, u.group)
 	if n := len(pieces); n == 0 || pieces[n-1].isDropAll() || pieces[n-1].bytes+size > r.limits.Bytes {
 		pieces = append(pieces, new(piece))
 	}
 	p := pieces[len(pieces)-1]
-	for _, g := range group {
-		g.First = len(p.ops)
-		p.groups = append(p.groups, g)
-	}
-	p.ops = append(p.ops, ops...)
-	for i := range ops {
-		p.indexes = append(p.indexes, first+i)
-	}
+	p.add(u)
 	p.bytes += size
 	return pieces
 }

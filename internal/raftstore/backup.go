@@ -66,7 +66,7 @@ func (s *Store) backupSnapshot() (path string, info backupfile.Info, err error) 
 	defer ref.Release()
 	info = backupfile.Info{
 		Cluster: s.replica.Node().Cluster.String(), Node: s.cfg.NodeName,
-		LogTime: time.UnixMilli(ref.Ledger.LogTime()).UTC(),
+		LogTime: time.UnixMilli(ref.Ledger.LogTime()).UTC(), LedgerVersion: ref.Ledger.Version(),
 	}
 	info.Entry, _, err = ref.Ledger.Snapshot(path)
 	return path, info, err

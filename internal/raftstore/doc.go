@@ -22,8 +22,8 @@
 //   - A begin entry registers an incarnation in the log. The incarnation is active, and may accept
 //     writes, once its node has applied that entry. It is confirmed once the node has also saved the
 //     entry's index in NODE, the data directory's metadata file.
-//   - The ledger version selects the rules for applying entries. The leader raises it once all
-//     members support the new version.
+//   - The ledger version selects the rules for applying entries. The leader raises it when an
+//     operator finishes an upgrade.
 //   - Log time is the replicated clock, advanced by the timestamps of log entries. A rewind sets it
 //     back after a wrong clock has moved it ahead.
 //   - A tick is Raft's unit of time, and lasts Config.TickInterval.

@@ -91,11 +91,15 @@ func (s *Store) Resident(ops []store.Op, hashes []uint64, hints []uint32) bool {
 
 // Load implements store.Store.
 func (s *Store) Load(ctx context.Context, ops []store.Op) error {
-	ref := s.replica.Acquire()
-	defer ref.Release()
-	if err := s.gate.Check(ops, ref.Ledger.Version); err != nil {
+	err := s.gate.Check(ops, func() (uint64, error) {
+		err := s.reads.Wait(ctx)
+		return s.LedgerVersion(), err
+	})
+	if err != nil {
 		return err
 	}
+	ref := s.replica.Acquire()
+	defer ref.Release()
 	return ref.Ledger.Load(ctx, ops)
 }
 
@@ -180,6 +184,21 @@ func (s *Store) Clock() ClockStatus { return s.timekeeper.status() }
 // until the change is committed. It is idempotent. It returns ErrRejected if those clocks disagree.
 func (s *Store) ResetClock(ctx context.Context) error {
 	return s.admin.executeUntilDone(ctx, cluster.Command{Action: cluster.ActionResetClock})
+}
+
+// LedgerVersion returns the ledger version as of the last entry that this node has applied.
+func (s *Store) LedgerVersion() uint64 { return s.replica.LedgerVersion() }
+
+// FinishUpgrade raises the ledger version to the highest that the members support, and waits until this node has applied
+// the change. It is idempotent. It returns ErrRejected if any member, alive or not, may run an older release.
+func (s *Store) FinishUpgrade(ctx context.Context) error {
+	if err := s.admin.executeUntilDone(ctx, cluster.Command{Action: cluster.ActionFinishUpgrade}); err != nil {
+		return err
+	}
+	if err := s.reads.Wait(ctx); err != nil {
+		return &quipu.Error{Code: quipu.CodeUnknown, Message: "this node has not caught up; retry the request", Cause: err}
+	}
+	return nil
 }
 
 // StepDown starts a leadership transfer if this node is the leader. Call it before a shutdown.

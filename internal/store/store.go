@@ -49,8 +49,8 @@ type Store interface {
 	// in Record.Hint to save a lookup. The store must tolerate outdated hints.
 	Resident(ops []Op, hashes []uint64, hints []uint32) bool
 
-	// Load prefetches the data for ops into memory. It may wait for the disk. It returns quipu.ErrNotReady
-	// if the cluster's ledger version does not support ops, which must then not be submitted.
+	// Load prefetches the data for ops into memory. It may wait for the disk. It returns a VersionError
+	// if the cluster's ledger version does not support all of ops. The unsupported ones must not be submitted.
 	Load(ctx context.Context, ops []Op) error
 
 	// Stale returns a reader of this node's local state, which works without contacting other nodes.

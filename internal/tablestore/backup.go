@@ -24,14 +24,17 @@ const exportAttempts = 5
 // id is the backup's backupfile.Info.ID.
 func (s *Store) Backup(ctx context.Context, to io.Writer, id string) error {
 	// Report known problems before the first byte, while the client can still be told the reason.
+	var highestVersion uint64
 	for _, o := range s.owners {
-		if _, err := newSender(o).query(ctx, newRequest(opVersion, o.index)); err != nil {
+		version, err := newSender(o).ledgerVersion(ctx)
+		if err != nil {
 			return err
 		}
+		highestVersion = max(highestVersion, version)
 	}
 	w, err := backupfile.NewWriter(to, backupfile.Info{
 		Cluster: fmt.Sprintf("%x", s.table.Layout().ClusterID), Node: s.cfg.Node, ID: id, Shards: len(s.owners),
-		LogTime: time.UnixMilli(s.clock.estimate()).UTC(),
+		LogTime: time.UnixMilli(s.clock.estimate()).UTC(), LedgerVersion: highestVersion,
 	})
 	if err != nil {
 		return err

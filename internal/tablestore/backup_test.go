@@ -371,8 +371,6 @@ func pauseAt(step int64, f func()) tabletest.Interceptor {
 
 // newDatabase stops all nodes, and switches to an empty database.
 func (c *cluster) newDatabase(shards int) {
-	for _, n := range c.all() {
-		n.Close()
-	}
+	c.stopAll()
 	c.db = tabletest.NewMemory(table.Layout{Shards: shards})
 }

@@ -14,13 +14,11 @@ import (
 	"time"
 
 	"github.com/quipudb/quipu/clients/go/quipu"
-	"github.com/quipudb/quipu/internal/ledger"
 	"github.com/quipudb/quipu/internal/store"
 	"github.com/quipudb/quipu/internal/tablestore/ring"
 	"github.com/quipudb/quipu/internal/tablestore/rpc"
 	"github.com/quipudb/quipu/internal/tablestore/table"
 	"github.com/quipudb/quipu/internal/tablestore/table/tabletest"
-	"github.com/quipudb/quipu/internal/testutil/nextrelease"
 )
 
 const (
@@ -715,28 +713,6 @@ func TestDeadNodesAreRemoved(t *testing.T) {
 			c.Errorf("got %d heartbeat rows, want %d", len(rows), 2+maxDeadNodes)
 		}
 		a.wantState("dead0", NodeDead)
-	})
-}
-
-func TestLedgerVersionFollowsOldestNode(t *testing.T) {
-	defer nextrelease.Enable()()
-	runCluster(t, func(c *cluster) {
-		old := heartbeat{
-			Endpoint: rpc.Endpoint{ID: 1, Node: "old"}, LedgerVersion: ledger.MaxVersion - 1, status: status{Stopped: true},
-		}
-		c.putHeartbeat(old, 0)
-		a := c.start("a")
-		a.wantAdds(1)
-		if got := a.members.view().ledgerVersion; got != ledger.MaxVersion-1 {
-			c.Errorf("ledger version = %d, want that of the stopped node", got)
-		}
-		stop := a.load()
-		must(0, a.RemoveNode(c.Context(), "old"))
-		time.Sleep(settleTime)
-		c.wantLatency(stop(), maxHandover)
-		if epochs := c.epochs(); slices.Min(epochs) != 2 || slices.Max(epochs) != 2 {
-			c.Errorf("epochs = %v, want one more takeover that raises the version", epochs)
-		}
 	})
 }
 

@@ -3,7 +3,6 @@ package tablestore
 import (
 	"bytes"
 	"context"
-	"encoding/binary"
 	"encoding/gob"
 	"errors"
 	"fmt"
@@ -95,17 +94,7 @@ func (s *sender) Resident(ops []store.Op, _ []uint64, _ []uint32) bool { return 
 
 // Load implements store.Store.
 func (s *sender) Load(ctx context.Context, ops []store.Op) error {
-	return s.gate.Check(ops, func() uint64 { return s.ledgerVersion(ctx) })
-}
-
-// ledgerVersion returns the shard's ledger version, or 0 if the owner is unreachable. The versions in the heartbeats
-// are not sufficient, because an older node can take a shard until its version is raised.
-func (s *sender) ledgerVersion(ctx context.Context) uint64 {
-	body, err := s.query(ctx, newRequest(opVersion, s.owner.index))
-	if err != nil || len(body) != 8 {
-		return 0
-	}
-	return binary.LittleEndian.Uint64(body)
+	return s.gate.Check(ops, func() (uint64, error) { return s.ledgerVersion(ctx) })
 }
 
 // notAppliedCode returns the code of a batch that had no effect because of err.

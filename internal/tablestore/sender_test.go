@@ -15,14 +15,12 @@ import (
 	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/naming"
 	"github.com/quipudb/quipu/internal/network/peer"
-	"github.com/quipudb/quipu/internal/pool"
 	"github.com/quipudb/quipu/internal/store"
 	"github.com/quipudb/quipu/internal/tablestore/rpc"
 	"github.com/quipudb/quipu/internal/tablestore/shard"
 	"github.com/quipudb/quipu/internal/tablestore/table"
 	"github.com/quipudb/quipu/internal/tablestore/table/tabletest"
 	"github.com/quipudb/quipu/internal/testutil/mutant"
-	"github.com/quipudb/quipu/internal/testutil/nextrelease"
 	"github.com/quipudb/quipu/internal/testutil/poll"
 )
 
@@ -440,39 +438,5 @@ func TestFractionsAndHiddenNamesAreForwarded(t *testing.T) {
 				c.Errorf("list = %+v, want only %q with the value %v", e, name, value)
 			}
 		}
-	})
-}
-
-// TestVersionGate checks that a shard gets no operation of the next release until its version has
-// been raised, and that other operations succeed meanwhile.
-func TestVersionGate(t *testing.T) {
-	defer nextrelease.Enable()()
-	runCluster(t, func(c *cluster) {
-		old := heartbeat{
-			Endpoint: rpc.Endpoint{ID: 1, Node: "old"}, LedgerVersion: ledger.MaxVersion - 1, status: status{Stopped: true},
-		}
-		c.putHeartbeat(old, 0)
-		a, _ := c.start("a"), c.start("b")
-		time.Sleep(settleTime)
-		expect := func(want quipu.Code) {
-			c.Helper()
-			for i, shard := range a.Shards() { // local and forwarded
-				p := must(pool.New(pool.Config{Store: shard}))
-				field := store.Op{Kind: store.OpAddField, Tenant: a.tenantOf(i), Name: "views", Member: "home"}
-				results := make([]store.Result, 2)
-				p.Do(c.Context(), []store.Op{field}, nil, results[:1])
-				p.Do(c.Context(), []store.Op{a.addOp(i)}, nil, results[1:])
-				if results[0].Code != want || results[1].Code != quipu.CodeOK {
-					c.Errorf("adds to a field and a counter in shard %d = %v, %v; want %v, ok",
-						i, results[0].Code, results[1].Code, want)
-				}
-				p.Close()
-			}
-		}
-		expect(quipu.CodeNotReady)
-
-		must(0, a.RemoveNode(c.Context(), "old"))
-		time.Sleep(settleTime)
-		expect(quipu.CodeOK)
 	})
 }

@@ -38,6 +38,7 @@ const (
 	opVersion                     // none -> uint64 ledger version
 	opSnapshot                    // empty struct -> lsm.Root
 	opKeepSnapshot                // lsm.Root -> whether the pin was renewed
+	opRaiseVersion                // uint64 ledger version -> none
 )
 
 // timeout returns the time limit of a request, given the deadline of the clients' requests.
@@ -216,7 +217,12 @@ func dispatch(ctx context.Context, o *owner, kind op, body, dst []byte) ([]byte,
 		}
 		return ledger.AppendResults(append(dst, byte(status)), results), err
 	case opVersion:
-		return binary.LittleEndian.AppendUint64(dst, sh.Version()), nil
+		version, err := sh.ReadVersion(ctx)
+		return binary.LittleEndian.AppendUint64(dst, version), err
+	case opRaiseVersion:
+		if len(body) == 8 {
+			return dst, sh.RaiseVersion(ctx, binary.LittleEndian.Uint64(body))
+		}
 	case opRead:
 		return serveRead(ctx, sh, body, dst)
 	case opList:

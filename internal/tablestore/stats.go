@@ -19,6 +19,8 @@ type Node struct {
 	Peer, HTTP, RESP, Version string
 	State                     NodeState
 	ReadOnly                  bool
+	// MaxLedgerVersion is the highest ledger version that the node supports.
+	MaxLedgerVersion uint64
 	// Accepting is false if the node is down, is stepping down or has a wrong clock.
 	Accepting bool
 	// LastSeen is when this node last saw a new heartbeat, or zero if it has seen none.
@@ -36,7 +38,7 @@ func (s *Store) Nodes() (nodes []Node) {
 		n := Node{
 			Name: e.Node, Incarnation: incarnationOf(e.Endpoint), Epoch: e.Epoch, Peer: e.Addr, HTTP: e.HTTP, RESP: e.RESP,
 			Version: e.Version, State: e.state, Accepting: e.Accepting && !e.state.down(), LastSeen: e.lastSeen,
-			ReadOnly: e.ReadOnly,
+			ReadOnly: e.ReadOnly, MaxLedgerVersion: e.LedgerVersion,
 		}
 		if e.ID == s.self.ID {
 			n.LastSeen = time.Now()

@@ -5,6 +5,24 @@ type Nodes struct {
 	Cluster string `json:"cluster" doc:"Cluster ID."`
 	Leader  string `json:"leader" doc:"Name of the leader. Empty if this node does not know of a leader."`
 	Nodes   []Node `json:"nodes"`
+	LedgerStatus
+}
+
+// LedgerStatus describes the cluster's ledger version, and an upgrade that has yet to raise it.
+type LedgerStatus struct {
+	LedgerVersion uint64 `json:"ledgerVersion,omitempty" doc:"Ledger version in effect. With a table store, the lowest of any shard."`
+	Upgrade       string `json:"upgrade,omitempty" enum:"unfinished,partly-finished" doc:"'unfinished': a node supports a higher version, and a rollback is possible. 'partly-finished': only some shards have that version, and a rollback is not."`
+}
+
+// The values of LedgerStatus.Upgrade.
+const (
+	UpgradeUnfinished     = "unfinished"
+	UpgradePartlyFinished = "partly-finished"
+)
+
+// FinishedUpgrade is the response of POST /v1/upgrade/finish.
+type FinishedUpgrade struct {
+	LedgerVersion uint64 `json:"ledgerVersion" doc:"Ledger version in effect."`
 }
 
 // RoleMember is the role of every node of a table store.
@@ -28,6 +46,8 @@ type Node struct {
 	LastSeenMs  int64  `json:"lastSeenMs" doc:"Milliseconds since the last contact, or -1 if unknown."`
 	Version     string `json:"version,omitempty" doc:"Quipu version."`
 	Shards      []int  `json:"shards,omitempty" doc:"With a table store, the shards that the node owns, in ascending order."`
+
+	MaxLedgerVersion uint64 `json:"maxLedgerVersion,omitempty" doc:"Highest ledger version that the node supports, if known."`
 }
 
 // NodeCounters is the response of GET /v1/nodes/{node}/counters.

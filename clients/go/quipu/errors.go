@@ -91,6 +91,9 @@ const (
 	CodeReservationOpen Code = 20
 	// CodeEventRejected means that an event of a consume or a settlement cannot be counted, or was counted earlier.
 	CodeEventRejected Code = 21
+	// CodeUpgradeUnfinished means that the operation needs a feature of the cluster's new release, and the operator has
+	// not finished the upgrade yet.
+	CodeUpgradeUnfinished Code = 22
 
 	// The following codes are rejections by access control. The operation was not applied.
 
@@ -214,13 +217,17 @@ var codeTexts = map[Code]struct{ name, text string }{
 		name: "unsupported",
 		text: "this store does not support the request",
 	},
+	CodeUpgradeUnfinished: {
+		name: "upgrade-unfinished",
+		text: "the request needs a feature that is off until an operator runs quipu upgrade finish; nothing was applied",
+	},
 	CodeBusy: {
 		name: "busy",
 		text: "the node's queue is full; nothing was applied",
 	},
 	CodeNotReady: {
 		name: "not-ready",
-		text: "the node is not ready (see /readyz) or an upgrade is unfinished; nothing was applied",
+		text: "the node is not ready (see /readyz); nothing was applied",
 	},
 	CodeDiskFull: {
 		name: "disk-full",
@@ -410,6 +417,8 @@ var (
 	ErrNoQuota           = &Error{Code: CodeNoQuota}
 	ErrReservationOpen   = &Error{Code: CodeReservationOpen}
 	ErrEventRejected     = &Error{Code: CodeEventRejected}
+
+	ErrUpgradeUnfinished = &Error{Code: CodeUpgradeUnfinished}
 
 	ErrUnauthenticated = &Error{Code: CodeUnauthenticated}
 	ErrForbidden       = &Error{Code: CodeForbidden}

@@ -121,6 +121,7 @@ var accessCases = map[string][]accessCase{
 	"getClock":           {{allowed: authtest.Monitors}},
 	"removeNode":         {{allowed: authtest.ClusterAdmins}},
 	"transferLeadership": {{allowed: authtest.ClusterAdmins}},
+	"finishUpgrade":      {{allowed: authtest.ClusterAdmins}},
 	"resetClock":         {{allowed: authtest.ClusterAdmins}},
 	"backup":             {{allowed: authtest.ClusterAdmins}},
 	"recordBackup":       {{allowed: authtest.ClusterAdmins}},

@@ -17,7 +17,7 @@ import (
 	"github.com/quipudb/quipu/internal/wire"
 )
 
-// Cluster backs the /v1/nodes, /v1/clock and /v1/backup routes. It must be safe for concurrent use.
+// Cluster backs the /v1/nodes, /v1/clock, /v1/upgrade and /v1/backup routes. It must be safe for concurrent use.
 type Cluster interface {
 	// Nodes returns the cluster's nodes, sorted by name.
 	Nodes() []wire.Node
@@ -32,6 +32,11 @@ type Cluster interface {
 	Clock() (wire.Clock, error)
 	// ResetClock sets log time to the wall clocks, and waits for the change to take effect.
 	ResetClock(ctx context.Context) error
+	// LedgerStatus returns the ledger version, and whether an upgrade is unfinished.
+	LedgerStatus() wire.LedgerStatus
+	// FinishUpgrade raises the ledger version to the highest that the nodes support, and waits for the change to take
+	// effect.
+	FinishUpgrade(ctx context.Context) error
 	// Backup writes a backup that includes every write acknowledged before the call. after lists the
 	// IDs of earlier backups. If any is of this cluster, but newer than its data, Backup returns a
 	// RolledBackError for the first such ID.
@@ -97,6 +102,12 @@ func (a clusterAPI) routes() []route {
 			method: "POST", path: "/v1/clock/reset", id: "resetClock", tag: "cluster", rule: auth.ClusterAdmin,
 			summary: "Set log time to the wall clock. Moving it forward expires data.",
 			handler: a.handleResetClock, response: wire.Clock{},
+			errorStatuses: []int{http.StatusConflict},
+		},
+		{
+			method: "POST", path: "/v1/upgrade/finish", id: "finishUpgrade", tag: "cluster", rule: auth.ClusterAdmin,
+			summary: "Raise the ledger version to the highest that the nodes support. Older releases then cannot run.",
+			handler: a.handleFinishUpgrade, response: wire.FinishedUpgrade{},
 			errorStatuses: []int{http.StatusConflict},
 		},
 		{
@@ -178,7 +189,7 @@ func (b *backupWriter) Write(p []byte) (int, error) {
 }
 
 func (a clusterAPI) handleListNodes(w http.ResponseWriter, r *http.Request) error {
-	response := wire.Nodes{Cluster: a.clusterID, Nodes: a.cluster.Nodes()}
+	response := wire.Nodes{Cluster: a.clusterID, Nodes: a.cluster.Nodes(), LedgerStatus: a.cluster.LedgerStatus()}
 	for _, n := range response.Nodes {
 		if n.Role == "leader" {
 			response.Leader = n.Name
@@ -263,4 +274,11 @@ func (a clusterAPI) handleResetClock(w http.ResponseWriter, r *http.Request) err
 		return err
 	}
 	return a.handleClock(w, r)
+}
+
+func (a clusterAPI) handleFinishUpgrade(w http.ResponseWriter, r *http.Request) error {
+	if err := a.changeCluster(r, a.cluster.FinishUpgrade); err != nil {
+		return err
+	}
+	return writeJSON(w, r, wire.FinishedUpgrade{LedgerVersion: a.cluster.LedgerStatus().LedgerVersion})
 }

@@ -118,6 +118,7 @@ var examples = map[string]struct {
 	"removeNode":         {"/v1/nodes/n2", ``, `/v1/nodes/n9`},
 	"transferLeadership": {"/v1/nodes/n2/transfer", ``, `/v1/nodes/n9/transfer`},
 	"getClock":           {"/v1/clock", ``, ``},
+	"finishUpgrade":      {"/v1/upgrade/finish", ``, ``},
 	"resetClock":         {"/v1/clock/reset", ``, ``},
 	"backup":             {"/v1/backup", ``, ``},
 	"recordBackup":       {"/v1/backup/verified", ``, ``},
@@ -162,6 +163,12 @@ func (c fakeCluster) TransferTo(ctx context.Context, node string) error {
 func (fakeCluster) Clock() (wire.Clock, error) { return wire.Clock{}, nil }
 
 func (fakeCluster) ResetClock(context.Context) error { return nil }
+
+func (fakeCluster) LedgerStatus() wire.LedgerStatus {
+	return wire.LedgerStatus{LedgerVersion: 1, Upgrade: wire.UpgradeUnfinished}
+}
+
+func (fakeCluster) FinishUpgrade(context.Context) error { return nil }
 
 func (fakeCluster) RecordBackup(context.Context) (time.Time, error) { return time.Time{}, nil }
 

@@ -119,6 +119,8 @@ var statusByCode = map[quipu.Code]int{
 	quipu.CodeReservationClosed: http.StatusConflict,
 	quipu.CodeEventRejected:     http.StatusConflict,
 
+	quipu.CodeUpgradeUnfinished: http.StatusConflict,
+
 	quipu.CodeUnauthenticated: http.StatusUnauthorized,
 	quipu.CodeForbidden:       http.StatusForbidden,
 }

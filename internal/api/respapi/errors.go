@@ -43,6 +43,8 @@ var codeTexts = map[quipu.Code]string{
 		"the command was not applied",
 	quipu.CodeShardStopped: "TRYAGAIN the tenant's shard is stopped because the database lost writes; " +
 		"the command was not applied",
+	quipu.CodeUpgradeUnfinished: "ERR the command needs a feature that is off until an operator runs " +
+		"quipu upgrade finish",
 	// The wrappers of redis-py and ioredis look for the name of the flag, and then reconnect.
 	quipu.CodeReadOnly: "TRYAGAIN the node was started with --read-only; the command was not applied",
 }

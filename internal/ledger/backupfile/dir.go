@@ -39,11 +39,7 @@ func (e Entry) ReadInfo(ctx context.Context) (Info, error) {
 		return Info{}, err
 	}
 	defer f.Close()
-	r, err := readHeader(ctx, f)
-	if err != nil {
-		return Info{}, err
-	}
-	return r.Info, nil
+	return ReadInfo(ctx, f)
 }
 
 // Entry returns the entry for a new backup. It creates no file. It fails if cluster is not a cluster ID.

@@ -10,16 +10,17 @@ import (
 	"fmt"
 	"hash"
 	"io"
+
+	"github.com/quipudb/quipu/internal/ledger"
+	"github.com/quipudb/quipu/internal/store"
 )
 
 // maxFileBytes limits the memory that a hostile archive can take. ledger.Export writes sstables of about 8 MiB.
 const maxFileBytes = 64 << 20
 
-// ErrInvalid indicates that a file is not a complete and intact backup in a supported format.
+// ErrInvalid indicates that a file is not a complete and intact backup. The error for an intact backup that needs another
+// release matches store.ErrIncompatible instead.
 var ErrInvalid = errors.New("invalid backup")
-
-// ErrFormat is the case of ErrInvalid in which another release may be able to read the file.
-var ErrFormat = fmt.Errorf("%w", ErrInvalid)
 
 var errRestarted = errors.New("the export of the shard starts again")
 
@@ -43,11 +44,29 @@ func NewReader(ctx context.Context, from io.Reader) (*Reader, error) {
 	if err != nil {
 		return nil, err
 	}
-	if r.Format != format {
-		return nil, fmt.Errorf("%w: the file has format %d, but this release supports only format %d; "+
-			"use the release that wrote it", ErrFormat, r.Format, format)
+	if incompatible := r.checkCompatible(); incompatible != nil {
+		if err := r.skipRest(); err != nil {
+			return nil, fmt.Errorf("%w (if its header is intact: %v)", err, incompatible)
+		}
+		return nil, incompatible
 	}
 	return r, r.next()
+}
+
+func (i *Info) checkCompatible() error {
+	if err := store.CheckFormat("the backup", i.Format, format); err != nil {
+		return err
+	}
+	return ledger.CheckVersion("the backup", i.LedgerVersion)
+}
+
+// ReadInfo reads the header of a backup of any release. It does not check the checksum.
+func ReadInfo(ctx context.Context, from io.Reader) (Info, error) {
+	r, err := readHeader(ctx, from)
+	if err != nil {
+		return Info{}, err
+	}
+	return r.Info, nil
 }
 
 func readHeader(ctx context.Context, from io.Reader) (*Reader, error) {
@@ -133,14 +152,23 @@ func (r *Reader) readExport(shard int, add func([]byte) error) error {
 
 func (r *Reader) isTable(shard, number int) bool { return r.name == r.tableName(shard, number, r.data) }
 
-// Copy copies a backup. If the backup is incomplete or fails its checksum, the error wraps ErrInvalid.
+// skipRest reads the remaining files, and verifies the checksum.
+func (r *Reader) skipRest() error {
+	for r.name != checksumFile {
+		if err := r.next(); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// Copy copies a backup of any release. If the backup is incomplete or fails its checksum, the error wraps ErrInvalid.
 func Copy(ctx context.Context, to io.Writer, from io.Reader) (Info, error) {
-	r, err := NewReader(ctx, io.TeeReader(from, to))
+	r, err := readHeader(ctx, io.TeeReader(from, to))
 	if err != nil {
 		return Info{}, err
 	}
-	err = r.EachShard(func(_ int, tables Tables) error { return tables(func([]byte) error { return nil }) })
-	return r.Info, err
+	return r.Info, r.skipRest()
 }
 
 // source reads a backup archive and hashes the bytes read.

@@ -13,6 +13,7 @@ import (
 
 	"github.com/quipudb/quipu/internal/ledger"
 	"github.com/quipudb/quipu/internal/ledger/pebblekv"
+	"github.com/quipudb/quipu/internal/store"
 )
 
 // Report describes a backup checked by Verify. For a table store, State has the totals of all
@@ -36,6 +37,7 @@ func Verify(ctx context.Context, from io.Reader) (Report, error) {
 			total = state
 			return err
 		}
+		total.Version = max(total.Version, state.Version)
 		total.Names += state.Names
 		total.Items += state.Items
 		total.HiddenNames += state.HiddenNames
@@ -56,10 +58,11 @@ func (t Tables) verify(ctx context.Context) (r ledger.Report, err error) {
 	if err := t.Unpack(ctx, dir, vfs.Default); err != nil {
 		return r, err
 	}
-	if r, err = ledger.Verify(dir, vfs.Default); err != nil {
+	r, err = ledger.Verify(dir, vfs.Default)
+	if err != nil && !errors.Is(err, store.ErrIncompatible) {
 		return r, fmt.Errorf("%w: %w", ErrInvalid, err)
 	}
-	return r, nil
+	return r, err
 }
 
 // Unpack creates the state of the export in dir, which must exist.

@@ -54,6 +54,8 @@ type Info struct {
 	Entry uint64 `json:"entry,omitempty"`
 	// LogTime is the time of the state. Each shard of a table store is at least that recent.
 	LogTime time.Time `json:"logTime"`
+	// LedgerVersion is the highest ledger version of the cluster when the backup began.
+	LedgerVersion uint64 `json:"ledgerVersion,omitempty"`
 }
 
 func (i *Info) tableName(shard, number int, table []byte) string {

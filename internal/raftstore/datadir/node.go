@@ -10,6 +10,8 @@ import (
 	"hash/crc32"
 	"strconv"
 	"strings"
+
+	"github.com/quipudb/quipu/internal/store"
 )
 
 // Format is the version of NODE. It also changes when the formats of the log or the state do,
@@ -151,9 +153,8 @@ func decodeNode(data []byte) (Node, error) {
 	if err != nil || sum != crc32.Checksum(data[:lastLine], castagnoli) {
 		return Node{}, fmt.Errorf("%w: checksum mismatch", errMalformed)
 	}
-	if format != Format {
-		return Node{}, fmt.Errorf("NODE has format %d, but this release supports only format %d: %w",
-			format, Format, ErrFormat)
+	if err := store.CheckFormat("NODE", format, Format); err != nil {
+		return Node{}, err
 	}
 	lines := strings.SplitN(text[:lastLine], "\n", 3)
 	var n Node

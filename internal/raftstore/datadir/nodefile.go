@@ -21,9 +21,6 @@ var nodeFiles = []string{nodeCopyFile, nodeFile}
 // ErrCorrupt means that neither NODE nor its copy is usable.
 var ErrCorrupt = errors.New("corrupt")
 
-// ErrFormat means that the data directory has a format that this release does not support.
-var ErrFormat = errors.New("use the release that wrote it")
-
 const corruptRemedy = "move the directory away, then start the node with --join or restore a backup"
 
 // Read returns the contents of NODE in the data directory at path, without taking the lock. It falls

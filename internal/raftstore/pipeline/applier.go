@@ -143,7 +143,13 @@ func (a *applier) decodeAndApply(e *raftpb.Entry) (decoded *ledger.Entry, status
 			return nil, 0, err
 		}
 	}
+	disagrees := a.attached.ledger.DisagreesWith(decoded)
 	status, err = a.attached.ledger.Apply(decoded)
+	if disagrees {
+		// The comparison of the members' checksums finds the node that is wrong. Until then, a restart must not replay e.
+		a.Logger.Error("skipping a batch that was evaluated on another state", "index", decoded.Index)
+		a.checkpoints.Force()
+	}
 	return decoded, status, err
 }
 

@@ -99,7 +99,7 @@ func (a *applier) replay(entries []*raftpb.Entry) error {
 	return nil
 }
 
-// replayEntry applies an entry whose names were preloaded. It first loads the fields of any lists, so
+// replayEntry applies an entry of an earlier run. It first loads the fields of any lists, so
 // that the ledger reads them together and starts to relearn their hashes.
 func replayEntry(l *ledger.DiskLedger, e *ledger.Entry) error {
 	hasList := func(r store.Record) bool { return r.Op.Kind.Accepts(store.ArgFieldList) }
@@ -108,9 +108,21 @@ func replayEntry(l *ledger.DiskLedger, e *ledger.Entry) error {
 			return err
 		}
 	}
+	if l.DisagreesWith(e) {
+		return errReplayDiffers
+	}
 	_, err := l.Apply(e)
 	return err
 }
+
+// errReplayDiffers stops a replay whose results differ from those that the entries first had. That happens after a crash
+// if the next start uses a build that has changed a rule without a new ledger version.
+//
+// Only a batch with calls shows the difference. To skip it would also skip every later batch of its incarnation, although
+// they were acknowledged. A running node does skip such a batch, because its leader may be the one that is wrong; see
+// decodeAndApply.
+var errReplayDiffers = fmt.Errorf("%w: this build gets other results for the log than the build that wrote it; "+
+	"start that build, and stop it with SIGTERM so that nothing is left to replay", store.ErrIncompatible)
 
 // checkpointIfOverdue bounds the memory of a replay, which runs without the checkpointer. It also saves the
 // progress in case of another crash. It may use the space that Config.MinFreeSpaceBytes reserves.
@@ -142,7 +154,7 @@ func ApplyLog(l *ledger.DiskLedger, log *wal.Log, last uint64) error {
 				_, decoded, err = decodeConfChange(e)
 			}
 			if err == nil {
-				_, err = l.Apply(decoded)
+				err = replayEntry(l, decoded)
 			}
 			if err != nil {
 				return fmt.Errorf("apply entry %d: %w", e.GetIndex(), err)

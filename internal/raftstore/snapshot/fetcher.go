@@ -15,6 +15,7 @@ import (
 	"github.com/quipudb/quipu/internal/background"
 	"github.com/quipudb/quipu/internal/raftstore/cluster"
 	"github.com/quipudb/quipu/internal/raftstore/replica"
+	"github.com/quipudb/quipu/internal/store"
 )
 
 // Fetcher downloads a snapshot from another member and installs it. protocol.go describes the
@@ -114,6 +115,9 @@ func (f *Fetcher) step() time.Duration {
 		}
 		if err != nil {
 			f.Logger.Error("snapshot fetch failed", "member", source, "error", err)
+		}
+		if errors.Is(err, store.ErrIncompatible) {
+			f.Lifecycle.Fail(err)
 		}
 		if errors.Is(err, replica.ErrCorrupt) {
 			f.send(source, fetchRequest{Session: f.manifest.Session, Rejected: true})

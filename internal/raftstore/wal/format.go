@@ -9,6 +9,8 @@ import (
 	"strings"
 
 	"github.com/cespare/xxhash/v2"
+
+	"github.com/quipudb/quipu/internal/store"
 )
 
 // BlockBytes is the alignment of all writes. Each write starts and ends on a block boundary, so a torn
@@ -77,9 +79,8 @@ func decodeHeader(block []byte, number uint64) (header, error) {
 		le.Uint64(block[headerSumOffset:]) != xxhash.Sum64(block[:headerSumOffset]) {
 		return header{}, errNoHeader
 	}
-	if v := le.Uint32(block[8:]); v != formatVersion {
-		return header{}, fmt.Errorf("log has format %d, but this version of Quipu requires %d: "+
-			"use the version that wrote it, or restore a backup into an empty directory", v, formatVersion)
+	if err := store.CheckFormat("the log", int(le.Uint32(block[8:])), formatVersion); err != nil {
+		return header{}, err
 	}
 	h := header{
 		number:     le.Uint64(block[16:]),

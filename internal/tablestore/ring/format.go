@@ -8,6 +8,7 @@ import (
 
 	"github.com/klauspost/compress/zstd"
 
+	"github.com/quipudb/quipu/internal/store"
 	"github.com/quipudb/quipu/internal/tablestore/table"
 	"github.com/quipudb/quipu/internal/timeline"
 )
@@ -46,9 +47,8 @@ func decodeState(data []byte) (state, error) {
 	if n < stateHeaderBytes || binary.BigEndian.Uint32(data[n:]) != crc32.Checksum(data[:n], castagnoli) {
 		return state{}, fmt.Errorf("%w: the shard's head is corrupt", ErrLostWrites)
 	}
-	if data[0] != stateFormat {
-		return state{}, fmt.Errorf("unsupported ring format %d (supported: %d): use the release that wrote it",
-			data[0], stateFormat)
+	if err := store.CheckFormat("the ring", int(data[0]), stateFormat); err != nil {
+		return state{}, err
 	}
 	spans, rest, err := timeline.Decode(data[stateHeaderBytes:n])
 	return state{Checkpoint{binary.BigEndian.Uint64(data[1:]), rest}, binary.BigEndian.Uint64(data[1+8:]), spans}, err

@@ -91,6 +91,27 @@ func ReadCheckpoint(ctx context.Context, heads table.Heads, shard int) (Checkpoi
 	return s.checkpoint, err
 }
 
+// ReadLast returns the last record of a shard without taking it over, or nil if there has never been one. That record is
+// in its slots even if it has been flushed.
+func ReadLast(ctx context.Context, heads table.Heads, shard int) (last []byte, err error) {
+	s, err := readState(ctx, heads, shard)
+	if err != nil {
+		return nil, err
+	}
+	// Only the first slot of a record has a header, so try each length.
+	for slots := uint64(1); slots <= min(s.end, table.MaxUpdateSlots); slots++ {
+		r := Ring{heads: heads, shard: shard, state: state{checkpoint: Checkpoint{Offset: s.end - slots}, end: s.end}}
+		err = r.Replay(ctx, func(record []byte, _ uint64) error {
+			last = record
+			return nil
+		})
+		if !errors.Is(err, ErrBadRecord) {
+			break
+		}
+	}
+	return last, err
+}
+
 // Verify checks the unflushed records of a shard, without a takeover. If one is damaged, the error
 // matches ErrBadRecord.
 func Verify(ctx context.Context, heads table.Heads, shard int) error {

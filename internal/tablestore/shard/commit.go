@@ -73,8 +73,11 @@ func (c *committer) cycle(entries, barriers []*request) error {
 		return err
 	}
 	for _, r := range entries {
-		if r.status == store.Applied && r.entry.Type == ledger.EntryBatch {
+		switch {
+		case r.entry.Type == ledger.EntryBatch && r.status == store.Applied:
 			c.batches.Add(1)
+		case r.entry.Type == ledger.EntryVersion:
+			c.version.Store(c.ledger.Version())
 		}
 	}
 	c.storage.unflushedSlots.Store(int64(c.storage.ring.Used()))

@@ -613,18 +613,21 @@ func TestLostWritesStopTheShard(t *testing.T) {
 	})
 }
 
-func TestSettingsSurviveTakeover(t *testing.T) {
+func TestSettingsAndVersionSurviveTakeover(t *testing.T) {
 	defer nextrelease.Enable()()
 	run(t, func(f *fixture) {
-		f.cfg.RequestIDRetention, f.cfg.Version = time.Hour, ledger.MaxVersion-1
-		if got := f.acquire().ledger.Version(); got != ledger.MaxVersion-1 {
-			f.Errorf("got version %d, want %d", got, ledger.MaxVersion-1)
-		}
-		f.cfg.RequestIDRetention, f.cfg.Version = 0, 0
-		l := f.acquire().ledger
-		if l.Settings().RetentionMs != time.Hour.Milliseconds() || l.Version() != ledger.MaxVersion {
+		f.cfg.RequestIDRetention, f.cfg.NewVersion = time.Hour, ledger.MaxVersion-1
+		f.acquire()
+		f.cfg.RequestIDRetention, f.cfg.NewVersion = 0, 0
+		s := f.acquire()
+		if s.ledger.Settings().RetentionMs != time.Hour.Milliseconds() || s.Version() != ledger.MaxVersion-1 {
 			f.Errorf("got %+v and version %d, want a retention of 1h and version %d",
-				l.Settings(), l.Version(), ledger.MaxVersion)
+				s.ledger.Settings(), s.Version(), ledger.MaxVersion-1)
+		}
+		f.expectError(s.RaiseVersion(f.Context(), ledger.MaxVersion+1), quipu.ErrInvalid)
+		f.expectError(s.RaiseVersion(f.Context(), ledger.MaxVersion), nil)
+		if got := f.acquire().Version(); got != ledger.MaxVersion {
+			f.Errorf("got version %d after it was raised, want %d", got, ledger.MaxVersion)
 		}
 	})
 }

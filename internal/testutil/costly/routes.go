@@ -203,6 +203,7 @@ func routeCases() []Case {
 		get("health", "/health"), get("livez", "/livez"), get("readyz", "/readyz"), get("openapi", "/openapi.json"),
 		get("metrics", "/metrics"), get("dashboard", "/"), get("pprofIndex", "/debug/pprof/"),
 		get("pprof", "/debug/pprof/heap"),
+		route("finishUpgrade", "POST", "/v1/upgrade/finish", http.StatusOK, noBody),
 		route("resetClock", "POST", "/v1/clock/reset", http.StatusOK, noBody),
 		route("recordBackup", "POST", "/v1/backup/verified", http.StatusOK, noBody),
 

@@ -1,0 +1,58 @@
+package cli
+
+import (
+	"context"
+	"fmt"
+	"net/http"
+
+	"github.com/quipudb/quipu/clients/go/client"
+	"github.com/quipudb/quipu/internal/wire"
+)
+
+type upgradeCmd struct {
+	Finish upgradeFinishCmd `cmd:"" help:"Turn on the new release's features. The previous release can then no longer run."`
+}
+
+type upgradeFinishCmd struct {
+	serverFlags
+	Yes bool `help:"Do not ask for confirmation."`
+}
+
+// Help returns the long description for --help.
+func (*upgradeFinishCmd) Help() string {
+	return `Run this command once every node runs the new release, and you no longer need a way back. It
+raises the cluster's ledger version. Until then, you can roll back without losing a write.
+
+The command changes nothing while any node runs an older release, even one that is down. It is safe to
+repeat. quipu node list shows whether an upgrade is unfinished.`
+}
+
+// Run returns once the new version is committed.
+func (c *upgradeFinishCmd) Run(ctx context.Context, cl *client.Client) error {
+	if !c.Yes && !confirm(ctx, "Finish the upgrade? You can then no longer roll back to the previous release.") {
+		return errNotConfirmed
+	}
+	var result wire.FinishedUpgrade
+	if err := c.call(ctx, cl, http.MethodPost, "/v1/upgrade/finish", &result); err != nil {
+		return err
+	}
+	text := fmt.Sprintf("The cluster has ledger version %d, the highest that its nodes support.", result.LedgerVersion)
+	return printOne(c.JSON, result, text)
+}
+
+// describeLedgerVersion returns the lines about the ledger version for a list of nodes.
+func describeLedgerVersion(status wire.LedgerStatus) string {
+	if status.LedgerVersion == 0 {
+		return ""
+	}
+	text := fmt.Sprintf("Ledger version: %d\n", status.LedgerVersion)
+	switch status.Upgrade {
+	case wire.UpgradeUnfinished:
+		text += "An upgrade is unfinished, so you can still roll it back. " +
+			"Once every node runs the new release, run quipu upgrade finish.\n"
+	case wire.UpgradePartlyFinished:
+		text += "An upgrade is finished for only some shards, so you can no longer roll it back. " +
+			"Run quipu upgrade finish again.\n"
+	}
+	return text
+}

@@ -1,0 +1,300 @@
+package raftstore
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"errors"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"github.com/quipudb/quipu/clients/go/quipu"
+	"github.com/quipudb/quipu/internal/ledger"
+	"github.com/quipudb/quipu/internal/ledger/backupfile"
+	"github.com/quipudb/quipu/internal/raftstore/cluster"
+	"github.com/quipudb/quipu/internal/raftstore/datadir"
+	"github.com/quipudb/quipu/internal/raftstore/wal"
+	"github.com/quipudb/quipu/internal/store"
+	"github.com/quipudb/quipu/internal/testutil/nextrelease"
+	"github.com/quipudb/quipu/internal/testutil/poll"
+)
+
+// A switch between releases affects the whole process, so the tests that make one are not parallel. The end-to-end
+// tests run both releases at once.
+
+const oldVersion, newVersion = store.LatestVersion, store.LatestVersion + 1
+
+var (
+	addOne = add("n", 1, store.RequestID{})
+	// newFeature needs the ledger version of package nextrelease.
+	newFeature = store.Op{Kind: store.OpAddField, Tenant: quipu.DefaultTenant, Name: "views", Member: "home"}
+)
+
+// useNextRelease calls f with the next release.
+func useNextRelease(f func()) {
+	defer nextrelease.Enable()()
+	f()
+}
+
+// expectRun starts a single node, and calls before unless it is nil. It then checks the code of newFeature, and the
+// result of an add in the same submission.
+func expectRun(t *testing.T, cfg Config, before func(*Store), code quipu.Code, count int64) {
+	t.Helper()
+	s := open(t, cfg)
+	defer s.Close()
+	p := newPool(t, s)
+	defer p.Close()
+	if before != nil {
+		before(s)
+	}
+	if r := do(t, p, newFeature, addOne); r[0].Code != code || r[1].Value != quipu.Int(count) {
+		t.Fatalf("got %v and the count %v, want %v and %d", r[0].Code, r[1].Value, code, count)
+	}
+}
+
+func TestUpgradeOfSingleNode(t *testing.T) {
+	cfg := testConfig(vfs.NewMem())
+	finish := func(s *Store) {
+		if err := s.FinishUpgrade(t.Context()); err != nil {
+			t.Fatal(err)
+		}
+	}
+	expectRun(t, cfg, finish, quipu.CodeOK, 1)
+	useNextRelease(func() { expectRun(t, cfg, nil, quipu.CodeUpgradeUnfinished, 2) })
+	expectRun(t, cfg, nil, quipu.CodeOK, 3)
+
+	useNextRelease(func() { expectRun(t, cfg, finish, quipu.CodeOK, 4) })
+	_, openErr := Open(cfg)
+	_, verifyErr := Verify(cfg.FS, cfg.Dir)
+	for _, err := range []error{openErr, verifyErr} {
+		if !errors.Is(err, store.ErrIncompatible) || errors.Is(err, ErrCorrupt) {
+			t.Errorf("the old release got %v, want only %v", err, store.ErrIncompatible)
+		}
+	}
+	useNextRelease(func() { expectRun(t, cfg, finish, quipu.CodeOK, 5) })
+}
+
+func TestOnlyNewClusterStartsAtLatestVersion(t *testing.T) {
+	restore := func(backup []byte) (Config, error) {
+		cfg := testConfig(nil)
+		cfg.FS, cfg.Dir = wal.DiskFS(), filepath.Join(t.TempDir(), "data")
+		_, err := Restore(t.Context(), bytes.NewReader(backup), cfg.Dir, cfg.NodeName, backupfile.RestoreOptions{})
+		return cfg, err
+	}
+	unused := testConfig(vfs.NewMem())
+	open(t, unused).Close()
+	oldBackup := smallBackup(t)
+	var newBackup []byte
+	useNextRelease(func() {
+		expectRun(t, testConfig(vfs.NewMem()), nil, quipu.CodeOK, 1)
+		expectRun(t, unused, nil, quipu.CodeUpgradeUnfinished, 1)
+		restored, err := restore(oldBackup)
+		if err != nil {
+			t.Fatal(err)
+		}
+		s := open(t, restored)
+		defer s.Close()
+		if got := s.LedgerVersion(); got != oldVersion {
+			t.Errorf("got version %d after a restore, want %d", got, oldVersion)
+		}
+		newBackup = smallBackup(t)
+	})
+	if _, err := restore(newBackup); !errors.Is(err, store.ErrIncompatible) || errors.Is(err, backupfile.ErrInvalid) {
+		t.Errorf("the old release restored a new backup with %v, want only %v", err, store.ErrIncompatible)
+	}
+}
+
+// otherRelease makes a node announce another ledger.MaxVersion in its hellos.
+type otherRelease struct {
+	*Store
+	version uint64
+}
+
+func (o otherRelease) Hello(to uint64) []byte {
+	var hello map[string]json.RawMessage
+	json.Unmarshal(o.Store.Hello(to), &hello)
+	hello["version"], _ = json.Marshal(o.version)
+	data, _ := json.Marshal(hello)
+	return data
+}
+
+func stopAll(nodes []*member) {
+	for _, m := range nodes {
+		m.stop()
+	}
+}
+
+// announce makes m announce a version, and waits until the other nodes have it.
+func announce(t *testing.T, nodes []*member, m *member, version uint64) {
+	m.endpoint.serve(otherRelease{m.Store, version})
+	for _, other := range nodes {
+		poll.Until(t, "the hello", func() bool { return other == m || other.cluster.Peers.MaxVersion(m.id) == version })
+	}
+}
+
+// follower waits for a leader, and returns another node.
+func follower(t *testing.T, nodes []*member) *member {
+	var i int
+	poll.Until(t, "a leader", func() bool { i = leaderIndex(nodes); return i >= 0 })
+	return membersExcept(nodes, i)[0]
+}
+
+func TestUpgradeOfCluster(t *testing.T) {
+	nodes := startCluster(t, newNetwork(), 3, func(cfg *Config) { cfg.Fatal = func(error) {} })
+	stopAll(nodes)
+	t.Cleanup(nextrelease.Enable())
+	for _, m := range nodes {
+		m.restart(t)
+	}
+	defer stopAll(nodes)
+
+	old := follower(t, nodes)
+	announce(t, nodes, old, oldVersion)
+	old.endpoint.setPartitioned(true)
+	current := nodes[0]
+	if current == old {
+		current = nodes[1]
+	}
+	if err := current.FinishUpgrade(t.Context()); !errors.Is(err, ErrRejected) ||
+		!strings.Contains(err.Error(), `node "`+old.cfg.NodeName) {
+		t.Fatalf("got %v, want a rejection that names node %s", err, old.cfg.NodeName)
+	}
+
+	// A node that has missed the end of the upgrade must not tell a client that it is unfinished.
+	old.endpoint.setPartitioned(false)
+	announce(t, nodes, old, newVersion)
+	old.endpoint.setPartitioned(true)
+	if err := current.FinishUpgrade(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	canceled, cancel := context.WithCancel(t.Context())
+	cancel()
+	if err := old.Load(canceled, []store.Op{newFeature}); err == nil || errors.Is(err, quipu.ErrUpgradeUnfinished) {
+		t.Errorf("a node that is cut off got %v, want a temporary error", err)
+	}
+
+	// The node returns with the old release.
+	old.endpoint.serve(otherRelease{old.Store, oldVersion})
+	old.endpoint.setPartitioned(false)
+	poll.Until(t, "the old node to stop", func() bool { return errors.Is(old.Err(), store.ErrIncompatible) })
+	if r := do(t, current.pool, newFeature)[0]; r.Code != quipu.CodeOK {
+		t.Errorf("got %v after the upgrade, want ok", r.Code)
+	}
+}
+
+// developmentBuild is a member that names no formats.
+type developmentBuild struct {
+	*StartupHandler
+	t *testing.T
+}
+
+func (d developmentBuild) HandleCall(_ context.Context, request []byte) ([]byte, error) {
+	if bytes.Contains(request, []byte(`"`+cluster.ActionJoin+`"`)) {
+		d.t.Error("the node asked to join a cluster of a development build")
+	}
+	return json.Marshal(cluster.Response{State: cluster.StateDone, Cluster: datadir.ID{1}, ID: 1})
+}
+
+func TestIncompatibleJoin(t *testing.T) {
+	t.Parallel()
+	net := newNetwork()
+	nodes := startCluster(t, net, 1)
+	defer stopAll(nodes)
+	own := ledger.OwnFormats()
+	for want, c := range map[string]cluster.Command{
+		"development build": {Version: ledger.MaxVersion},
+		"entry format 99":   {Version: ledger.MaxVersion, Formats: ledger.Formats{Entry: 99, State: own.State}},
+		"at most version":   {Version: ledger.MaxVersion - 1, Formats: own},
+	} {
+		c.Action, c.Name, c.Peer, c.JoinKey = cluster.ActionJoin, "other", "other", datadir.NewID()
+		if r := nodes[0].admin.execute(t.Context(), c); r.State != cluster.StateRejected || !strings.Contains(r.Reason, want) {
+			t.Errorf("got %+v, want a rejection with %q", r, want)
+		}
+	}
+
+	net.listen(t, "dev").serve(developmentBuild{new(StartupHandler), t})
+	cfg := clusterConfig("new", vfs.NewMem(), net.listen(t, "new"))
+	if _, err := Join(t.Context(), cfg, []string{"dev"}, false /* bootstrap */); !errors.Is(err, store.ErrIncompatible) {
+		t.Errorf("got %v, want %v", err, store.ErrIncompatible)
+	}
+}
+
+func TestLeaderDropsEntriesThatItCannotApply(t *testing.T) {
+	t.Parallel()
+	nodes := startCluster(t, newNetwork(), 2) // the second is a learner, so the first stays the leader
+	defer stopAll(nodes)
+	leader, newer := nodes[0], nodes[1]
+	announce(t, nodes, newer, newVersion)
+
+	var b store.Batch
+	b.Reset()
+	b.Add(&store.Op{Kind: 200, Tenant: "t", Name: "n"}, 0, false /* coalesce */)
+	otherFormat := ledger.AppendEntry(nil, &ledger.Entry{Type: ledger.EntryTime})
+	otherFormat[0]++
+	before := leader.replica.Current().Log.LastIndex()
+	for _, entry := range [][]byte{
+		otherFormat,
+		ledger.AppendEntry(nil, &ledger.Entry{Type: ledger.EntryVersion, Version: newVersion}),
+		ledger.AppendEntry(nil, &ledger.Entry{Type: ledger.EntryBatch, Batch: &b}),
+	} {
+		newer.endpoint.Send(leader.id, cluster.KindForward, entry)
+	}
+	if r := do(t, newer.pool, addOne)[0]; r.Code != quipu.CodeOK {
+		t.Fatalf("got %v, want ok", r.Code)
+	}
+	log := leader.replica.Current().Log
+	entries, err := log.Entries(before+1, log.LastIndex()+1, 1<<20)
+	for _, e := range entries {
+		err = errors.Join(err, ledger.CheckEntry(e.Data))
+	}
+	if err != nil {
+		t.Errorf("the log has entries that the leader cannot apply: %v", err)
+	}
+}
+
+// disagreeingEntry returns a next entry for s that looks as if the earlier entries had other results for its writer.
+func disagreeingEntry(s *Store) wal.Entry {
+	index, term := s.replica.Current().Ledger.Applied()
+	e := ledger.Entry{
+		Type: ledger.EntryBatch, Batch: new(store.Batch), Incarnation: s.cluster.Incarnation.UID(), Sequence: 1,
+		Evaluated: ledger.Position{Index: index + 1, Term: term, Checksum: 1},
+	}
+	return wal.Entry{Index: index + 1, Term: term, Data: ledger.AppendEntry(nil, &e)}
+}
+
+// TestReplayWithOtherResults checks that a build with other rules stops, instead of skipping acknowledged batches.
+func TestReplayWithOtherResults(t *testing.T) {
+	t.Parallel()
+	cfg := testConfig(vfs.NewMem())
+	s := open(t, cfg)
+	entry, dir := disagreeingEntry(s), s.replica.Dir().WAL()
+	s.Close()
+	log, err := wal.Open(dir, wal.Options{FS: cfg.FS, SegmentBytes: cfg.SegmentBytes})
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := errors.Join(log.Append(log.State(), []wal.Entry{entry}), log.Close()); err != nil {
+		t.Fatal(err)
+	}
+	cfg.Fatal = func(error) {}
+	if _, err := Open(cfg); !errors.Is(err, store.ErrIncompatible) {
+		t.Errorf("got %v, want %v", err, store.ErrIncompatible)
+	}
+}
+
+// TestLeaderWithOtherResults checks that the entry of a diverged leader stops no member, even at its next start.
+func TestLeaderWithOtherResults(t *testing.T) {
+	t.Parallel()
+	s := open(t, testConfig(vfs.NewMem()))
+	defer s.Close()
+	entry := disagreeingEntry(s)
+	s.cluster.Router.ProposeIdempotent(entry.Data)
+	s.pipeline.Drain()
+	poll.Until(t, "a checkpoint of the entry", func() bool { return s.replica.CheckpointIndex() >= entry.Index })
+	if err := s.Ready(); err != nil {
+		t.Error(err)
+	}
+}
