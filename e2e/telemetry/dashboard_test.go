@@ -22,6 +22,7 @@ import (
 
 	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/e2e"
+	"github.com/quipudb/quipu/internal/testutil/repo"
 )
 
 // TestDashboard uses the dashboard in Chromium. The subtests run in parallel, because they mostly wait for refreshes.
@@ -29,6 +30,7 @@ func TestDashboard(t *testing.T) {
 	for name, test := range map[string]func(*testing.T){
 		"raft cluster":    testDashboardRaft,
 		"table store":     testDashboardTableStore,
+		"upgrade":         testDashboardUpgrade,
 		"counters":        testDashboardCounters,
 		"prometheus":      testDashboardPrometheusServices,
 		"hostile names":   testDashboardHostileNames,
@@ -105,6 +107,17 @@ func testDashboardTableStore(t *testing.T) {
 		b := checkClusterView(t, &db.StartCluster(t, 3, 4).Cluster, "(Bigtable|Cassandra|PostgreSQL)", "Shards", "0")
 		b.wait(`rows('#nodes').reduce((sum, row) => sum + number(row[4]), 0)`, "4")
 	})
+}
+
+func testDashboardUpgrade(t *testing.T) {
+	s, b := startWithTab(t, "#cluster", "status of 503|net::ERR_")
+	b.wait(`[text('#health'), text('#upgrade')]`, `["Healthy",""]`)
+	s.Binary = repo.Binary(t, "testhooks", "nextrelease")
+	s.Restart()
+	b.wait(`[text('#health'), text('#upgrade').includes('run quipu upgrade finish')]`, `["Healthy",true]`)
+	b.checkLayouts("upgrade")
+	s.MustRun("upgrade", "finish", "--yes")
+	b.wait(`text('#upgrade')`, "")
 }
 
 // checkClusterView gives each of three nodes different traffic, and checks the view through a load balancer.

@@ -21,6 +21,12 @@ const STATES = {
   unknown: {text: 'Unknown', className: 'warning'},
 };
 const STORES = {raft: 'Raft', cassandra: 'Cassandra', bigtable: 'Bigtable'};
+const UPGRADES = {
+  unfinished: 'An upgrade is unfinished, so you can still roll it back. ' +
+    'Once every node runs the new release, run quipu upgrade finish.',
+  'partly-finished': 'An upgrade is finished for only some shards, so you can no longer roll it back. ' +
+    'Run quipu upgrade finish again.',
+};
 
 /** Returns the mean latency of a node's totals or rates. */
 function meanMs({busyMicroseconds, roundTrips}) {
@@ -81,7 +87,7 @@ async function readCounters(name, signal) {
   }
 }
 
-function showHealth({leader, nodes}, status) {
+function showHealth({leader, nodes, upgrade}, status) {
   const raft = status.store === 'raft';
   const problems = [
     raft && !leader && 'The cluster has no leader.',
@@ -99,6 +105,7 @@ function showHealth({leader, nodes}, status) {
   $('health').className = `badge ${className}`;
   const summary = [`${STORES[status.store] ?? status.store} store`, plural(nodes.length, 'node'), `version ${status.version}`];
   setText($('health-detail'), printable(problems.join(' ') || summary.join(' · ')));
+  setText($('upgrade'), UPGRADES[upgrade] ?? '');
   setText($('store-column'), raft ? 'Lag (entries)' : 'Shards');
 }
 
