@@ -11,7 +11,7 @@
 //
 //  1. The nodes bootstrap a cluster. Clients send operations to random nodes and retry whenever that
 //     is safe.
-//  2. Faults are injected. The seed selects their kinds.
+//  2. Faults are injected. The seed selects their kinds, and whether the cluster is upgraded meanwhile.
 //  3. The faults stop. Within a time limit, all requests must complete and all nodes must serve and
 //     converge. A node is restarted only where a supervisor would do that. A cluster without a majority
 //     of intact voters may stop instead.
@@ -31,6 +31,7 @@ import (
 	"math/rand/v2"
 	"time"
 
+	"github.com/quipudb/quipu/internal/ledger"
 	"github.com/quipudb/quipu/internal/raftstore"
 )
 
@@ -81,6 +82,10 @@ func Run(cfg Config) (Report, error) {
 		nodes = []int{1, 2, 4}[cfg.Seed/8%3]
 	}
 	s.selectFaults()
+	if s.hasUpgrade() {
+		defer func(version uint64) { ledger.MaxVersion = version }(ledger.MaxVersion)
+		ledger.MaxVersion = oldVersion
+	}
 	s.startNodes(nodes)
 	err := s.run()
 	s.close()
@@ -125,6 +130,9 @@ func (s *Sim) run() error {
 	}
 	s.startClients()
 	s.startFaults()
+	if s.hasUpgrade() {
+		s.startUpgrade()
+	}
 	s.after(0, s.watchMembership)
 	s.runFor(s.faults.duration)
 
