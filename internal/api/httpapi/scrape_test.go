@@ -79,7 +79,7 @@ func TestScrapeMemory(t *testing.T) {
 	const series, largeBytes = 5000, 8 << 20
 	b := budget.New(budget.Config{LargeBytes: largeBytes, Wait: time.Hour, Stall: time.Millisecond})
 	addr, s := startServer(t, Config{Memory: b, Deadline: time.Minute})
-	padding := strings.Repeat(`"`, 500) // escaping doubles its size
+	padding := strings.Repeat("/", 1000)
 	for first := 0; first < 2*series; first += 1000 {
 		ops := make([]store.Op, 1000)
 		for i := range ops {
