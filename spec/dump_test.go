@@ -5,8 +5,8 @@ package spec
 // A build that changes a rule, an encoding, a hidden name or a fingerprint therefore produces another dump.
 //
 // The workload consists of the transcripts, and of the files in testdata/workload, which add what the transcripts lack.
-// A dump contains its own copy of the workload's steps, each followed by its effects, and TestDumps repeats the steps of
-// that copy. The workload can therefore change freely, and a dump never has to change with it.
+// A dump contains its own copy of the workload's steps, each followed by its effects, and TestDumps repeats the steps
+// of that copy. The workload can therefore change freely, and a dump never has to change with it.
 //
 //   - testdata/releases/X/version-N.txt is frozen. Every later build must reproduce it at version N. If a change makes
 //     it differ, keep the old behavior at that version, and apply the change from a new version on. That includes a

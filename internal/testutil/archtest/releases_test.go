@@ -97,7 +97,7 @@ func (c checkout) checkRelease(release, commitFile string) error {
 	)
 }
 
-// TestCheckReleases runs the check on scratch repositories. Each has the recorded release 1.0.0, and then runs a script.
+// TestCheckReleases runs the check on scratch repositories. Each records the release 1.0.0, and then runs a script.
 func TestCheckReleases(t *testing.T) {
 	const setup = `
 		commit() { git add --all && git commit --quiet --allow-empty --message change; }
