@@ -116,7 +116,7 @@ func TestBackupOfNewerRelease(t *testing.T) {
 
 	versions := fmt.Sprintf("has ledger version %d, but this release supports at most version %d",
 		info.LedgerVersion, original.LedgerVersion)
-	expectExit(t, fmt.Sprintf("backup --keep 1 --dir %s --server %s --cluster %s", dir, server.URL, info.Cluster), 0, versions)
+	expectExit(t, "backup --keep 1 --dir "+dir+" --server "+server.URL+" --cluster "+info.Cluster, 0, versions)
 	listed := strings.Fields(run(t, "backup --list --dir "+dir, 0))
 	if len(listed) != len(old)+1 {
 		t.Fatalf("got the backups %q, want %q and a new one", listed, old)

@@ -91,8 +91,8 @@ func (l *loader) step() time.Duration {
 	return background.Never
 }
 
-// submitSupported rejects the operations of s that need a higher ledger version, together with their groups, and submits
-// the others. Those may be unrelated requests that share a pipeline or a batch.
+// submitSupported rejects the operations of s that need a higher ledger version, together with their groups, and
+// submits the others. Those may be unrelated requests that share a pipeline or a batch.
 func (p *Pool) submitSupported(s *Submission, supports func(*store.Op) bool) {
 	s.resizeResults()
 	var supported piece

@@ -189,8 +189,8 @@ func (s *Store) ResetClock(ctx context.Context) error {
 // LedgerVersion returns the ledger version as of the last entry that this node has applied.
 func (s *Store) LedgerVersion() uint64 { return s.replica.LedgerVersion() }
 
-// FinishUpgrade raises the ledger version to the highest that the members support, and waits until this node has applied
-// the change. It is idempotent. It returns ErrRejected if any member, alive or not, may run an older release.
+// FinishUpgrade raises the ledger version to the highest that the members support, and waits until this node has
+// applied the change. It is idempotent. It returns ErrRejected if any member, alive or not, may run an older release.
 func (s *Store) FinishUpgrade(ctx context.Context) error {
 	if err := s.admin.executeUntilDone(ctx, cluster.Command{Action: cluster.ActionFinishUpgrade}); err != nil {
 		return err

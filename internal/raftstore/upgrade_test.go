@@ -210,7 +210,8 @@ func TestIncompatibleJoin(t *testing.T) {
 		"at most version":   {Version: ledger.MaxVersion - 1, Formats: own},
 	} {
 		c.Action, c.Name, c.Peer, c.JoinKey = cluster.ActionJoin, "other", "other", datadir.NewID()
-		if r := nodes[0].admin.execute(t.Context(), c); r.State != cluster.StateRejected || !strings.Contains(r.Reason, want) {
+		r := nodes[0].admin.execute(t.Context(), c)
+		if r.State != cluster.StateRejected || !strings.Contains(r.Reason, want) {
 			t.Errorf("got %+v, want a rejection with %q", r, want)
 		}
 	}

@@ -68,8 +68,8 @@ func (s *Store) LedgerVersions() (lowest, highest uint64) {
 	return slices.Min(known), slices.Max(known)
 }
 
-// newShardVersion returns the ledger version for a shard that has never had an entry. That is the latest version, unless
-// it would keep an older node from running, or an upgrade from being rolled back.
+// newShardVersion returns the ledger version for a shard that has never had an entry. That is the latest version,
+// unless it would keep an older node from running, or an upgrade from being rolled back.
 func (s *Store) newShardVersion(v *view) uint64 {
 	if _, highest := s.LedgerVersions(); highest != 0 {
 		return min(v.ledgerVersion, highest)
@@ -131,8 +131,8 @@ func (s *Store) failIfIncompatible(err error) {
 }
 
 // FinishUpgrade raises the ledger version of every shard to the highest that the nodes support. It is idempotent. The
-// error matches ErrOlderNodes if any node, alive or not, runs an older release. After quipu.ErrUnknown, only some shards
-// may have the new version.
+// error matches ErrOlderNodes if any node, alive or not, runs an older release. After quipu.ErrUnknown, only some
+// shards may have the new version.
 func (s *Store) FinishUpgrade(ctx context.Context) error {
 	maxVersions, err := s.members.readMaxVersions(ctx)
 	if err != nil {

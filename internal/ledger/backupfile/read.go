@@ -18,8 +18,8 @@ import (
 // maxFileBytes limits the memory that a hostile archive can take. ledger.Export writes sstables of about 8 MiB.
 const maxFileBytes = 64 << 20
 
-// ErrInvalid indicates that a file is not a complete and intact backup. The error for an intact backup that needs another
-// release matches store.ErrIncompatible instead.
+// ErrInvalid indicates that a file is not a complete and intact backup. The error for an intact backup that needs
+// another release matches store.ErrIncompatible instead.
 var ErrInvalid = errors.New("invalid backup")
 
 var errRestarted = errors.New("the export of the shard starts again")

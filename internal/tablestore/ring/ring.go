@@ -91,8 +91,8 @@ func ReadCheckpoint(ctx context.Context, heads table.Heads, shard int) (Checkpoi
 	return s.checkpoint, err
 }
 
-// ReadLast returns the last record of a shard without taking it over, or nil if there has never been one. That record is
-// in its slots even if it has been flushed.
+// ReadLast returns the last record of a shard without taking it over, or nil if there has never been one. That record
+// is in its slots even if it has been flushed.
 func ReadLast(ctx context.Context, heads table.Heads, shard int) (last []byte, err error) {
 	s, err := readState(ctx, heads, shard)
 	if err != nil {

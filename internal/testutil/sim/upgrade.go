@@ -7,8 +7,8 @@ import (
 	"github.com/quipudb/quipu/internal/store"
 )
 
-// Every fourth seed starts its cluster at the previous ledger version, and upgrades it during the faults. While there is
-// only one version, the upgrade leads to a version with the same rules.
+// Every fourth seed starts its cluster at the previous ledger version, and upgrades it during the faults. While there
+// is only one version, the upgrade leads to a version with the same rules.
 const (
 	newVersion = max(store.LatestVersion, store.FirstVersion+1)
 	oldVersion = newVersion - 1
