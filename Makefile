@@ -41,7 +41,7 @@ RACE_PACKAGES = $(CLIENT)/... $(filter-out $(addprefix %/internal/,$(RACE_EXCLUD
 
 # The integration tier has each package with such tests, and the simulation, of which make test runs only a few seeds.
 # The slowest packages are named first, so that they start first.
-INTEGRATION_PACKAGES = ./e2e/telemetry ./e2e/clients ./e2e/faults ./e2e/databases ./internal/testutil/sim \
+INTEGRATION_PACKAGES = ./e2e/telemetry ./e2e/clients ./e2e/faults ./e2e/databases ./e2e/upgrade ./internal/testutil/sim \
 	$(sort $(dir $(shell grep -rlP --include='*_test.go' '^//go:build integration(?!.*long)' ./e2e ./bench ./internal)))
 
 include scripts/long.mk

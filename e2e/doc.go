@@ -11,6 +11,7 @@
 //	clients      Python, Node.js, Java and Redis
 //	telemetry    OpenTelemetry, Prometheus and Chromium
 //	deployment   load balancers, Helm and systemd
+//	upgrade      the Git history, PostgreSQL, Python and Node.js
 //	soak         half an hour or more
 //	kubernetes   a Kubernetes cluster
 //

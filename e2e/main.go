@@ -54,7 +54,7 @@ func Main(m *testing.M) {
 // RegisterSources makes the go test cache depend on the source of the binary. The cache only tracks
 // imported packages and files opened during a test, so this opens every source directory.
 var RegisterSources = sync.OnceFunc(func() {
-	list := exec.Command("go", "list", "-deps", "-f",
+	list := exec.Command("go", "list", "-buildvcs=false", "-deps", "-f",
 		"{{with .Module}}{{if or .Main .Replace}}{{$.Dir}}{{end}}{{end}}", "github.com/quipudb/quipu/cmd/quipu")
 	out, err := list.Output()
 	if err != nil {

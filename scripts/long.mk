@@ -1,7 +1,7 @@
 # The long-* targets, which the Makefile includes. docs/testing.md describes them.
 
 FUZZ_TARGETS := long-fuzz-api long-fuzz-metering long-fuzz-peers long-fuzz-values long-fuzz-ledger long-fuzz-quotas
-E2E_TARGETS := long-process long-faults long-databases long-clients long-telemetry long-deployment
+E2E_TARGETS := long-process long-faults long-databases long-clients long-telemetry long-deployment long-upgrade
 # The parts of make test-long. Each finishes within an hour on two cores.
 LONG_TARGETS := long-packages $(E2E_TARGETS) long-race long-mutants-raft long-mutants-table \
 	$(FUZZ_TARGETS) long-ids long-release aging soak long-postgres test-kubernetes

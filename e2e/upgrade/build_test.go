@@ -1,0 +1,135 @@
+//go:build integration
+
+package upgrade
+
+import (
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/quipudb/quipu/e2e"
+	"github.com/quipudb/quipu/internal/testutil/repo"
+)
+
+// testedReleases is how many of the newest recorded releases are tested.
+const testedReleases = 1
+
+// A build is a source tree with its quipu binary.
+type build struct {
+	name         string // "previous" or "current"
+	tree, binary string
+}
+
+type builds struct{ previous, current build }
+
+func currentBuild(t *testing.T) build {
+	return build{name: "current", tree: repo.Path(t, "."), binary: e2e.Binary}
+}
+
+// quipu returns a command that runs the binary.
+func (b build) quipu(args ...string) *exec.Cmd { return exec.Command(b.binary, args...) }
+
+// goTool returns a go command that runs in the tree. It has the test's build tags, so that it can use the build cache.
+func (b build) goTool(verb string, args ...string) *exec.Cmd {
+	tags := "-tags=" + strings.Join(repo.BuildTags(), ",")
+	cmd := exec.Command("go", append([]string{verb, tags}, args...)...)
+	cmd.Dir = b.tree
+	return cmd
+}
+
+// features returns the features that the build's own copy of the drill has. It fails if one has since been removed or
+// renamed.
+func (b build) features(t *testing.T) (features []feature) {
+	source, err := os.ReadFile(filepath.Join(b.tree, "e2e/upgrade/features_test.go"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	names := e2e.Submatches(`feature\{\s+name: +"(.+)"`, string(source))
+	for _, feature := range allFeatures {
+		if slices.Contains(names, feature.name) {
+			features = append(features, feature)
+		}
+	}
+	if len(features) == 0 || len(features) < len(names) {
+		t.Fatalf("the %s build has the features %q, but allFeatures has only %d of them", b.name, names, len(features))
+	}
+	return features
+}
+
+type release struct{ name, revision string }
+
+// numbers returns the major, minor and patch number of a recorded release.
+func (r release) numbers() []int {
+	n := make([]int, 3)
+	fmt.Sscanf(r.name, "%d.%d.%d", &n[0], &n[1], &n[2])
+	return n
+}
+
+// previousReleases returns the releases to test, as the package comment describes.
+func previousReleases(t *testing.T) (releases []release) {
+	if revision := os.Getenv("QUIPU_PREVIOUS_RELEASE"); revision != "" {
+		return []release{{"custom", revision}}
+	}
+	files, err := filepath.Glob(repo.Path(t, "e2e/testdata/releases/*/commit"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, file := range files {
+		commit, err := os.ReadFile(file)
+		if err != nil {
+			t.Fatal(err)
+		}
+		releases = append(releases, release{filepath.Base(filepath.Dir(file)), strings.TrimSpace(string(commit))})
+	}
+	if len(releases) == 0 {
+		return []release{{"HEAD", "HEAD"}}
+	}
+	slices.SortFunc(releases, func(a, b release) int { return slices.Compare(b.numbers(), a.numbers()) })
+	return releases[:min(testedReleases, len(releases))]
+}
+
+// build unpacks the release into a temporary directory, and builds it there. The Makefile sets -trimpath, so Go's build
+// cache provides every package that has been compiled before, in any directory.
+func (r release) build(t *testing.T) build {
+	root := repo.Path(t, ".")
+	git := func(args ...string) *exec.Cmd {
+		// The tests run as root, and Git distrusts a checkout that belongs to another user.
+		return exec.Command("git", append([]string{"-C", root, "-c", "safe.directory=*"}, args...)...)
+	}
+	if git("cat-file", "-e", r.revision+"^{commit}").Run() != nil {
+		run(t, git("fetch", "--no-tags", "--no-write-fetch-head", "origin", r.revision)) // a shallow checkout lacks it
+	}
+	archive, tree := filepath.Join(t.TempDir(), "source.tar"), t.TempDir()
+	run(t, git("archive", "--output", archive, r.revision))
+	run(t, exec.Command("tar", "-xf", archive, "-C", tree))
+	run(t, exec.Command("make", "-C", tree, "build", "VERSION="+r.name))
+
+	// The libraries' tests find their tools by the hash of these files, and only the current tools are installed.
+	for _, file := range []string{"clients/python/requirements-dev.txt", "clients/typescript/package-lock.json"} {
+		run(t, exec.Command("cp", repo.Path(t, file), filepath.Join(tree, file)))
+	}
+	return build{name: "previous", tree: tree, binary: filepath.Join(tree, "bin/quipu")}
+}
+
+// run runs a command that must succeed, and returns its output.
+func run(t *testing.T, cmd *exec.Cmd) string {
+	t.Helper()
+	out, err := try(cmd)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return out
+}
+
+// try runs a command and returns its output. An error includes the command and the output.
+func try(cmd *exec.Cmd) (string, error) {
+	out, err := cmd.CombinedOutput()
+	if err != nil {
+		err = fmt.Errorf("%v: %w\n%s", cmd, err, out)
+	}
+	return string(out), err
+}
