@@ -2,10 +2,12 @@ package cli
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"net/http"
 
 	"github.com/quipudb/quipu/clients/go/client"
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/wire"
 )
 
@@ -34,7 +36,11 @@ func (c *upgradeFinishCmd) Run(ctx context.Context, cl *client.Client) error {
 	}
 	var result wire.FinishedUpgrade
 	if err := c.call(ctx, cl, http.MethodPost, "/v1/upgrade/finish", &result); err != nil {
-		return err
+		if problem, ok := errors.AsType[problemError](err); ok && problem.Outcome == quipu.NotApplied.String() {
+			return err
+		}
+		return fmt.Errorf("%w\nif the request has reached a node, it may still take effect, so do not roll back; "+
+			"run the command again", err)
 	}
 	text := fmt.Sprintf("The cluster has ledger version %d, the highest that its nodes support.", result.LedgerVersion)
 	return printOne(c.JSON, result, text)

@@ -111,10 +111,19 @@ func (sm *machine) position(e *Entry) Position {
 	return Position{e.Index, e.Term, sm.meta.checksum + uint64(e.Timestamp)}
 }
 
-// DisagreesWith reports whether e, the next entry, was evaluated for its place in the log, but by a node that got other
-// results for the earlier entries. Apply would skip e.
+// isAtEvaluatedPosition reports whether e has the index and term for which it was evaluated. It then follows the same
+// entries as in the evaluation, because the entries of one Evaluate are appended together.
+func (e *Entry) isAtEvaluatedPosition() bool {
+	return e.Evaluated.Index == e.Index && e.Evaluated.Term == e.Term
+}
+
+// DisagreesWith reports whether e, the next entry, was evaluated by a node that got other results for the same earlier
+// entries. One of the two nodes is then wrong, or their builds have different rules.
+//
+// Apply does not skip such an entry. Its sender may have acknowledged it, and every later batch of that incarnation
+// would be skipped too.
 func (l *Ledger) DisagreesWith(e *Entry) bool {
-	if p := e.Evaluated; p.Index != e.Index || p.Term != e.Term {
+	if !e.isAtEvaluatedPosition() {
 		return false
 	}
 	l.mu.Lock()

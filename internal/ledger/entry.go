@@ -63,14 +63,14 @@ type Entry struct {
 	Version   uint64       // EntryVersion
 	Rewind    int64        // EntryRewind: the new total rewind, in milliseconds
 	Batch     *store.Batch // EntryBatch
-	// Evaluated is the only position at which an EntryBatch takes effect, or zero for any position. Evaluate sets it.
+	// Evaluated has the only index and term at which an EntryBatch takes effect, or is zero for any. Evaluate sets it.
 	Evaluated Position
 }
 
 // Position identifies a place in the log, and the history that precedes it.
 type Position struct {
 	Index, Term uint64
-	Checksum    uint64 // the running checksum before the entry, plus the entry's timestamp
+	Checksum    uint64 // the running checksum before the entry, plus the entry's timestamp; see DisagreesWith
 }
 
 // Settings holds the configuration that affects results. It changes only through the log, so that all

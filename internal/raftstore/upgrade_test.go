@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"errors"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 
@@ -127,11 +128,16 @@ func stopAll(nodes []*member) {
 	}
 }
 
+func (m *member) maxVersionOf(other *member) uint64 {
+	members := m.Members()
+	return members[slices.IndexFunc(members, func(x Member) bool { return x.ID == other.id })].MaxLedgerVersion
+}
+
 // announce makes m announce a version, and waits until the other nodes have it.
 func announce(t *testing.T, nodes []*member, m *member, version uint64) {
 	m.endpoint.serve(otherRelease{m.Store, version})
 	for _, other := range nodes {
-		poll.Until(t, "the hello", func() bool { return other == m || other.cluster.Peers.MaxVersion(m.id) == version })
+		poll.Until(t, "the hello", func() bool { return other == m || other.maxVersionOf(m) == version })
 	}
 }
 
@@ -183,6 +189,22 @@ func TestUpgradeOfCluster(t *testing.T) {
 	if r := do(t, current.pool, newFeature)[0]; r.Code != quipu.CodeOK {
 		t.Errorf("got %v after the upgrade, want ok", r.Code)
 	}
+}
+
+// TestMissedRestart checks that a node does not vouch for the release of a member that has restarted behind its back.
+func TestMissedRestart(t *testing.T) {
+	t.Parallel()
+	nodes := startCluster(t, newNetwork(), 3)
+	defer stopAll(nodes)
+	observer, restarted := nodes[1], nodes[2]
+	poll.Until(t, "the hello", func() bool { return observer.maxVersionOf(restarted) == ledger.MaxVersion })
+	observer.endpoint.setPartitioned(true)
+	restarted.stop()
+	restarted.restart(t)
+	poll.Until(t, "the restart", func() bool { return restarted.Ready() == nil })
+	restarted.stop()
+	observer.endpoint.setPartitioned(false)
+	poll.Until(t, "the version to be unknown", func() bool { return observer.maxVersionOf(restarted) == 0 })
 }
 
 // developmentBuild is a member that names no formats.

@@ -74,6 +74,8 @@ func isExposable(metric string) bool {
 	case "up", "scrape_duration_seconds", "scrape_samples_scraped", "scrape_samples_post_metric_relabeling",
 		"scrape_series_added", "scrape_timeout_seconds", "scrape_sample_limit", "scrape_body_size_bytes":
 		return false // Prometheus adds these series to each scrape
+	case "ALERTS", "ALERTS_FOR_STATE":
+		return false // Prometheus keeps the state of its alerts in these series
 	}
 	return model.LegacyValidation.IsValidMetricName(metric)
 }

@@ -95,6 +95,7 @@ var textCases = map[string]string{
 		# TYPE my_quipu_leader untyped
 		my_quipu_leader 1
 		# TYPE quipu_counter untyped
+		ALERTS_FOR_STATE 5 => quipu_counter{name="ALERTS_FOR_STATE"} 5
 		id:quipu_committed_index:max 2 => quipu_counter{name="id:quipu_committed_index:max"} 2
 		quipu_bucket{le="+Inf"} 3 => quipu_counter{name="quipu_bucket{le=\"+Inf\"}"} 3
 		quipu_count 3 => quipu_counter{name="quipu_count"} 3

@@ -146,8 +146,9 @@ func (a *applier) decodeAndApply(e *raftpb.Entry) (decoded *ledger.Entry, status
 	disagrees := a.attached.ledger.DisagreesWith(decoded)
 	status, err = a.attached.ledger.Apply(decoded)
 	if disagrees {
-		// The comparison of the members' checksums finds the node that is wrong. Until then, a restart must not replay e.
-		a.Logger.Error("skipping a batch that was evaluated on another state", "index", decoded.Index)
+		// The leader may be the node that is wrong, so this node must not stop, and must not replay e after a crash. The
+		// comparison of the members' checksums stops the minority.
+		a.Logger.Error("the leader got other results for earlier entries", "index", decoded.Index)
 		a.checkpoints.Force()
 	}
 	return decoded, status, err

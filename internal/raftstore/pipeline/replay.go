@@ -116,11 +116,8 @@ func replayEntry(l *ledger.DiskLedger, e *ledger.Entry) error {
 }
 
 // errReplayDiffers stops a replay whose results differ from those that the entries first had. That happens after a
-// crash if the next start uses a build that has changed a rule without a new ledger version.
-//
-// Only a batch with calls shows the difference. To skip it would also skip every later batch of its incarnation,
-// although they were acknowledged. A running node does skip such a batch, because its leader may be the one that is
-// wrong; see decodeAndApply.
+// crash, if the next start uses a build that has changed a rule without a new ledger version. Only a batch with calls
+// shows the difference.
 var errReplayDiffers = fmt.Errorf("%w: this build gets other results for the log than the build that wrote it; "+
 	"start that build, and stop it with SIGTERM so that nothing is left to replay", store.ErrIncompatible)
 
