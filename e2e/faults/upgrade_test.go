@@ -69,8 +69,11 @@ func checkNextRelease(t *testing.T, c *e2e.Cluster) {
 	waitForVersion(t, c, oldVersion, false /* unfinished */)
 
 	restartAs(next, c.Nodes...)
-	first.MustRun("upgrade", "finish", "--yes")
-	last.MustRun("upgrade", "finish", "--yes")
+	for _, want := range []string{"The upgrade is finished", "There is no upgrade to finish"} {
+		if out := first.MustRun("upgrade", "finish", "--yes"); !strings.HasPrefix(out, want) {
+			t.Errorf("upgrade finish: got %q, want %q", out, want)
+		}
+	}
 	if err := useNewFeature(t, c.Nodes[1]); err != nil {
 		t.Errorf("a new feature after the upgrade: %v", err)
 	}

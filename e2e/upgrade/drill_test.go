@@ -77,7 +77,7 @@ func drillCluster(t *testing.T, b builds, c cluster) {
 }
 
 // drillSingleNode does the same with one embedded node. No other replica can hide it if the node replays its log
-// differently. Each round of work puts a script in the log, whose entry applies only if all earlier results were equal.
+// differently. Each round of work puts a script in the log, whose entry stops the replay if any earlier result differs.
 func drillSingleNode(t *testing.T, b builds) {
 	d := startDrill(t, b, startEmbedded(t, b.previous, 1))
 	node := d.nodes[0]

@@ -242,7 +242,7 @@ func (c *backupCmd) addToDir(ctx context.Context, cl *client.Client) error {
 	// displace an older backup.
 	if unverified != nil {
 		fmt.Fprintln(os.Stderr, "warning: the backup was kept, but only its checksum could be verified, "+
-			"so no older backup was deleted and the cluster was not told:", unverified)
+			"so no older backup was deleted and quipu_last_backup_timestamp_seconds was not updated:", unverified)
 		return nil
 	}
 	if err := c.call(ctx, cl, http.MethodPost, "/v1/backup/verified", new(json.RawMessage)); err != nil {

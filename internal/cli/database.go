@@ -303,6 +303,9 @@ func (c *storeInitCmd) Run(ctx context.Context) error {
 		return fmt.Errorf("%s is initialized, but a node could not use it: %w", db.Location, err)
 	}
 	defer t.Close()
+	if err := tablestore.CheckCompatible(ctx, t); err != nil {
+		return fmt.Errorf("%s: %w", db.Location, err)
+	}
 	fmt.Printf("%s is ready, with %d shards\n", db.Location, t.Layout().Shards)
 	return nil
 }

@@ -18,7 +18,7 @@ const (
 	eraseLine  = "\r\x1b[K" // ANSI escape sequence
 )
 
-var errNotConfirmed = errors.New("not confirmed; nothing was changed")
+var errNotConfirmed = errors.New("not confirmed, so nothing was changed; in a script, add --yes")
 
 // confirm prints a question and reports whether the user typed y or yes before ctx was canceled.
 func confirm(ctx context.Context, question string) bool {

@@ -31,7 +31,8 @@ repeat. quipu node list shows whether an upgrade is unfinished.`
 
 // Run returns once the new version is committed.
 func (c *upgradeFinishCmd) Run(ctx context.Context, cl *client.Client) error {
-	if !c.Yes && !confirm(ctx, "Finish the upgrade? You can then no longer roll back to the previous release.") {
+	const question = "Finish the upgrade? The only way back is then to restore a backup from before now."
+	if !c.Yes && !confirm(ctx, question) {
 		return errNotConfirmed
 	}
 	var result wire.FinishedUpgrade
@@ -42,7 +43,10 @@ func (c *upgradeFinishCmd) Run(ctx context.Context, cl *client.Client) error {
 		return fmt.Errorf("%w\nif the request has reached a node, it may still take effect, so do not roll back; "+
 			"run the command again", err)
 	}
-	text := fmt.Sprintf("The cluster has ledger version %d, the highest that its nodes support.", result.LedgerVersion)
+	text := fmt.Sprintf("There is no upgrade to finish: no node supports a ledger version above %d.", result.LedgerVersion)
+	if result.LedgerVersion > result.PreviousLedgerVersion {
+		text = fmt.Sprintf("The upgrade is finished, and the ledger version is now %d.", result.LedgerVersion)
+	}
 	return printOne(c.JSON, result, text)
 }
 

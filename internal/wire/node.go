@@ -22,7 +22,8 @@ const (
 
 // FinishedUpgrade is the response of POST /v1/upgrade/finish.
 type FinishedUpgrade struct {
-	LedgerVersion uint64 `json:"ledgerVersion" doc:"Ledger version in effect."`
+	PreviousLedgerVersion uint64 `json:"previousLedgerVersion" doc:"Ledger version before the request."`
+	LedgerVersion         uint64 `json:"ledgerVersion" doc:"Ledger version in effect. It is unchanged if no upgrade was unfinished."`
 }
 
 // RoleMember is the role of every node of a table store.

@@ -277,8 +277,10 @@ func (a clusterAPI) handleResetClock(w http.ResponseWriter, r *http.Request) err
 }
 
 func (a clusterAPI) handleFinishUpgrade(w http.ResponseWriter, r *http.Request) error {
+	response := wire.FinishedUpgrade{PreviousLedgerVersion: a.cluster.LedgerStatus().LedgerVersion}
 	if err := a.changeCluster(r, a.cluster.FinishUpgrade); err != nil {
 		return err
 	}
-	return writeJSON(w, r, wire.FinishedUpgrade{LedgerVersion: a.cluster.LedgerStatus().LedgerVersion})
+	response.LedgerVersion = a.cluster.LedgerStatus().LedgerVersion
+	return writeJSON(w, r, response)
 }
