@@ -139,7 +139,7 @@ func (s *Store) FinishUpgrade(ctx context.Context) error {
 		return &quipu.Error{Code: quipu.CodeUnavailable, Cause: err}
 	}
 	target, err := ledger.UpgradeTarget(maxVersions)
-	current, _ := s.LedgerVersions()
+	current := slices.Min(s.versions.all()) // 0 if any shard's version is unknown
 	switch {
 	case current >= target:
 		return nil
