@@ -131,6 +131,9 @@ func (c *committer) apply(entries []*request) (err error) {
 	forget := false
 	for _, r := range entries {
 		e := r.entry
+		if c.ledger.DisagreesWith(e) { // nothing is committed yet, so the senders can resend to a fresh ledger
+			return fmt.Errorf("entry %d was evaluated on a state that differs from the ledger's", e.Index)
+		}
 		if r.status, err = c.ledger.Apply(e); err != nil {
 			return err
 		}
