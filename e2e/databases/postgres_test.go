@@ -51,6 +51,7 @@ func TestPostgresFailover(t *testing.T) {
 	load.WaitForAllClients()
 	pg.FailOver(t, 2)
 	load.WaitForAllClients()
+	c.WaitAllReady() // the clients may all be using the node whose heartbeats resumed first
 	load.StopAndCheck(c.Nodes[0])
 }
 
