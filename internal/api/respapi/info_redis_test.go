@@ -16,9 +16,10 @@ import (
 func TestIntrospectionMatchesRedis(t *testing.T) {
 	quipuAddr, _ := startServer(t, false /* portable */, nil)
 	quipuConn, redisConn := dial(t, quipuAddr), dial(t, redistest.Start(t))
-	number, unit := regexp.MustCompile(`-?\d+`), regexp.MustCompile(`N[KMG]\b`)
+	// The form of a size depends on its value, and a Redis that has just started reports an RSS of "0B".
+	number, size := regexp.MustCompile(`-?\d+`), regexp.MustCompile(`(NB|N\.N[KMG])\b`)
 	shapes := func(reply string) []string {
-		return strings.Fields(unit.ReplaceAllString(number.ReplaceAllString(reply, "N"), "NK"))
+		return strings.Fields(size.ReplaceAllString(number.ReplaceAllString(reply, "N"), "SIZE"))
 	}
 	ownField := regexp.MustCompile(`^(quipu_\w+:|os:|tenant=)`)
 	for _, command := range []string{
