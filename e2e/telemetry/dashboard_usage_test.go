@@ -217,8 +217,8 @@ func testDashboardQuotas(t *testing.T) {
 	reservation := amount(500)
 	reservation["ttlMs"] = time.Hour.Milliseconds()
 	mustSend(s, http.MethodPut, "/v1/tenants/default/reservations/r", reservation)
-	b.wait(`[rows('#quotas')[1]?.slice(0, 6), text('#quotas .warning')]`,
-		toJSON([]any{[]string{"tokens/<b>ann</b>", "year", "1,619,999", "2,000,000", "80%", "500"}, "80%"}))
+	b.wait(`rows('#quotas')[1]?.slice(0, 6)`,
+		toJSON([]string{"tokens/<b>ann</b>", "year", "1,619,999", "2,000,000", "80%", "500"}))
 
 	credits := []jsonObject{{"name": "credits", "step": "total", "limit": 10}}
 	mustPost(s, "/v1/tenants/default/consume", jsonObject{"quotas": credits, "amount": "9.5"})
@@ -230,6 +230,18 @@ func testDashboardQuotas(t *testing.T) {
 	b.wait(`text('#empty p')`, "No quota in this search has used that share of its limit.")
 	b.choose("#share", "")
 	b.wait(`rows('#quotas').length`, "3")
+
+	// The allowance is used up and the promotion has ended, but the customer can still spend her credits.
+	for _, promotion := range []int{50, 0} {
+		mustPost(s, "/v1/tenants/default/consume", jsonObject{"amount": 120, "quotas": []jsonObject{
+			{"name": "zoe/allowance", "step": "total", "limit": 100, "tier": 1},
+			{"name": "zoe/bonus", "step": "total", "limit": promotion, "tier": 2},
+			{"name": "zoe/credits", "step": "total", "limit": 600, "tier": 3},
+		}})
+	}
+	b.wait(`rows('#quotas').slice(3).map(row => row.slice(2, 5))`,
+		`[["100","100","100%"],["20","0","–"],["120","600","20%"]]`)
+	b.wait(`[text('#quotas thead th:nth-child(4)'), all('#quotas :is(.warning, .bad)').length]`, `["Last limit",0]`)
 	b.click("#prefix")
 	b.press("x")
 	b.wait(`text('#empty h2')`, "No matching quotas")

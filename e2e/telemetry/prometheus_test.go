@@ -47,6 +47,37 @@ func TestAlertRules(t *testing.T) {
 	}
 }
 
+// TestQuotaGuideAlert checks that the guide's alert ignores a used-up allowance and an ended promotion.
+func TestQuotaGuideAlert(t *testing.T) {
+	t.Parallel()
+	rule := e2e.Submatches("(?s)```yaml\n(.*?)```", e2e.ReadRepoFile(t, "docs/guides/quotas.md"))[0]
+	rule = "groups:\n- name: quotas\n  rules:\n  " + strings.ReplaceAll(rule, "\n", "\n  ")
+	rules := filepath.Join(t.TempDir(), "rules.yml")
+	if err := os.WriteFile(rules, []byte(rule), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	var series []jsonObject
+	for name, amounts := range map[string]map[string]int{
+		"allowance/ann":        {"used": 100, "reserved": 0, "limit": 100},
+		"spring-promotion/ann": {"used": 20, "reserved": 0, "limit": 0},
+		"exports/ann":          {"used": 79, "reserved": 0, "limit": 100},
+		"exports/bob":          {"used": 70, "reserved": 10, "limit": 100},
+	} {
+		for metric, amount := range amounts {
+			series = append(series, jsonObject{
+				"series": fmt.Sprintf("quipu_quota_%s{quota=%q}", metric, name), "values": fmt.Sprint(amount, "x2"),
+			})
+		}
+	}
+	want := jsonObject{
+		"alertname": "QuotaNearLimit", "eval_time": "2m",
+		"exp_alerts": []jsonObject{{"exp_labels": jsonObject{"quota": "exports/bob"}}},
+	}
+	test := jsonObject{"interval": "1m", "input_series": series, "alert_rule_test": []jsonObject{want}}
+	promtool(t, toJSON(jsonObject{"rule_files": []string{rules}, "tests": []jsonObject{test}}),
+		"test", "rules", "/dev/stdin")
+}
+
 // TestExportedMetrics checks that the metrics of both kinds of store are well formed and documented, and that
 // they include every metric that the alert rules and the recovery guide use.
 func TestExportedMetrics(t *testing.T) {

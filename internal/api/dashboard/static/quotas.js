@@ -8,7 +8,6 @@ import {withTenant} from './picker.js';
 import {poll} from './poll.js';
 import {navigate} from './state.js';
 
-const WARNING_PERCENT = 80n;
 const FILTERED_REFRESH_MS = 30_000; // filling one page can read all of the tenant's quotas
 const NONE_NEAR_LIMIT = {title: 'No matching quotas', text: 'No quota in this search has used that share of its limit.'};
 
@@ -41,7 +40,7 @@ function cellsOf(quota) {
     quota.step,
     formatValue(used),
     formatValue(limit),
-    {text: percent === null ? NONE : `${percent}%`, className: percent >= 100n ? 'bad' : percent >= WARNING_PERCENT ? 'warning' : ''},
+    percent === null ? NONE : `${percent}%`, // never a warning, because another tier of the plan may have room
     {text: formatValue(reserved), className: reserved ? '' : 'muted'},
     {text: quota.step === 'total' ? 'never' : formatDuration(Number(quota.resetInMs)), className: 'muted'},
   ];
