@@ -242,6 +242,7 @@ type ledgerStore struct {
 	*ledger.DiskLedger // while it is open
 
 	disk        vfs.FS
+	gate        ledger.VersionGate
 	used        *coverage
 	incarnation [16]byte
 	sequence    uint64
@@ -306,7 +307,13 @@ func (l *ledgerStore) Submit(b *store.Batch, done func(*store.Batch)) {
 func (l *ledgerStore) MaxInFlight() int { return 1 }
 
 // Resident is always true, so that the pool keeps the order of submissions. Apply loads what it needs.
-func (l *ledgerStore) Resident([]store.Op, []uint64, []uint32) bool { return true }
+func (l *ledgerStore) Resident(ops []store.Op, _ []uint64, _ []uint32) bool {
+	return l.gate.Allows(ops)
+}
+
+func (l *ledgerStore) Load(_ context.Context, ops []store.Op) error {
+	return l.gate.Check(ops, func() (uint64, error) { return l.Version(), nil })
+}
 
 func (l *ledgerStore) TryRead(ops []store.Op, results []store.Result) bool {
 	return l.Read(context.Background(), ops, results) == nil

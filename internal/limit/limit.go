@@ -118,8 +118,10 @@ const (
 	OTLPFilledBuckets = 1_000_000
 	// QuotaNameBytes is the maximum length of a quota's name.
 	QuotaNameBytes = 256
-	// QuotasPerRequest limits the quotas of a consume or a reservation. The reply to a consume fits in StoredReplyBytes.
+	// QuotasPerRequest limits the quotas that a request lists. The reply to a consume fits in StoredReplyBytes.
 	QuotasPerRequest = 8
+	// QuotasPerReservation leaves room for a settlement that lists only new quotas.
+	QuotasPerReservation = 2 * QuotasPerRequest
 	// MaxTier is the highest tier of a quota.
 	MaxTier = 100
 	// EventsPerQuotaRequest limits the events of a consume or a settlement, so that they always fit in one atomic group.

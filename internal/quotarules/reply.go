@@ -25,7 +25,7 @@ const (
 	OtherReservation  // the ID was reserved with other quotas, amounts or another TTL
 	ReservationClosed // it is no longer open, or was settled with other amounts: Reservation
 	OtherEvents       // it was settled with the same amounts, but other events
-	ForeignQuota      // the request's quota number Culprit is not part of the reservation
+	ForeignQuota      // the request's quota number Culprit is not part of the reservation, and has no limit
 	TieredQuota       // the request's quota number Culprit has a tier, so it cannot have its own amount
 	MissingAmount     // the request has no amount for the part Culprit of Reservation
 	AmbiguousAmount   // the default amount would settle the part Culprit, and an earlier, different one
@@ -39,13 +39,16 @@ const (
 	WrongStartDate // SetUsage needs the bounds for StartDate
 	NeedsRoom      // the request would write too much for its size: Room
 	OutOfTurn      // see Request.FollowsPrevious
+
+	// A rejection, from store.PlanVersion on.
+	UnlistedQuota // the part Culprit of Reservation may have its own amount, which the request must give
 )
 
 func (v Verdict) code() quipu.Code {
 	switch {
 	case v < Exceeded:
 		return quipu.CodeOK
-	case v < WrongZone:
+	case v < WrongZone, v == UnlistedQuota:
 		return quipu.CodeAborted
 	}
 	return store.CodeDeferred
@@ -74,6 +77,9 @@ type Status struct {
 	// Consumed is what the request has added to Used, if it is a Consume.
 	Consumed quipu.Decimal
 }
+
+// FinalAt returns the time from which no settlement can change the period.
+func (s *Status) FinalAt() int64 { return s.End + maxTTLSeconds + settleSeconds }
 
 // Unused returns the part of the limit that is not used, which is at least 0.
 func (s *Status) Unused() quipu.Decimal { return remainder(s.Limit, s.Used) }
@@ -111,9 +117,9 @@ func (r *Reply) encode() string {
 // DecodeReply decodes Decision.Reply. The strings alias data.
 func DecodeReply(data string) (r Reply, ok bool) {
 	d := decoder{data: data}
-	r.Verdict = Verdict(d.intIn(0, int64(OutOfTurn)))
+	r.Verdict = Verdict(d.intIn(0, int64(UnlistedQuota)))
 	r.Zone = d.text(maxZoneBytes)
-	r.Periods = make([]Status, d.intIn(0, limit.QuotasPerRequest))
+	r.Periods = make([]Status, d.intIn(0, limit.QuotasPerReservation))
 	for i := range r.Periods {
 		r.Periods[i] = Status{
 			Start: d.time(), End: d.time(), Limit: d.amount(), Used: d.amount(), Reserved: d.amount(), Consumed: d.amount(),
@@ -127,7 +133,7 @@ func DecodeReply(data string) (r Reply, ok bool) {
 		}
 	}
 	if r.Verdict.code() != quipu.CodeOK {
-		r.Culprit = int(d.intIn(0, limit.QuotasPerRequest-1))
+		r.Culprit = int(d.intIn(0, limit.QuotasPerReservation-1))
 		r.Damaged = d.text(naming.MaxHiddenBytes)
 		r.StartDate = d.int()
 		r.Room = int(d.int())

@@ -108,36 +108,6 @@ func (ts Tiers) split(amount quipu.Decimal) tierAmounts {
 	return shares
 }
 
-// splitSettlement sets the SettledShare of each part. periods are those in which the parts were reserved.
-//
-// The deletion of a quota must not move an admitted share to a later tier. So a deleted quota does not limit the others
-// in its tier, and if there are none, it still takes what it held.
-func splitSettlement(parts []Part, periods []period) {
-	var existing, deleted Tiers
-	var amount quipu.Decimal
-	for i, part := range parts {
-		if part.Tier == 0 {
-			continue
-		}
-		amount = part.Settled
-		if periods[i].exists {
-			existing = append(existing, TierQuota{Tier: part.Tier, Unused: periods[i].Unused()})
-		} else {
-			deleted = append(deleted, TierQuota{Tier: part.Tier, Unused: part.AmountShare})
-		}
-	}
-	tiers := existing
-	for _, q := range deleted {
-		if !slices.ContainsFunc(existing, func(other TierQuota) bool { return other.Tier == q.Tier }) {
-			tiers = append(tiers, q)
-		}
-	}
-	shares := tiers.split(amount)
-	for i := range parts {
-		parts[i].SettledShare = shares.of(parts[i].Tier, parts[i].Settled)
-	}
-}
-
 // saturatingAdd returns a plus b, or the largest decimal if that overflows. Neither may be negative.
 func saturatingAdd(a, b quipu.Decimal) quipu.Decimal {
 	if sum, ok := a.Add(b); ok {

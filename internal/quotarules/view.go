@@ -51,6 +51,29 @@ func (v *View) Listed(key string, bounds func(startDate int64) Bounds) (s Status
 	return p.Status, true
 }
 
+// At returns the period that contains a time, with the limit of its last admitted request. ok is false if that period
+// has admitted no request, or if the period after it has ended.
+func (v *View) At(key string, at int64) (s Status, ok bool) {
+	latest := v.latest(key)
+	p := latest
+	for _, recent := range latest.others.recent {
+		if !p.contains(at) && at < recent.end {
+			p = v.loadPeriod(key, periodName(key, recent.end))
+		}
+	}
+	return p.Status, p.contains(at) && v.isListed(&p)
+}
+
+// KnownEnds returns the ends of a quota's last periods, including at least one that is no longer stored, if any was.
+func (v *View) KnownEnds(key string) []int64 {
+	latest := v.latest(key)
+	ends := []int64{latest.End, latest.others.lastEnd}
+	for _, recent := range latest.others.recent {
+		ends = append(ends, recent.end)
+	}
+	return ends
+}
+
 // Reservation returns a reservation and the periods of its parts, or nil if it does not exist.
 func (v *View) Reservation(id string) (*Reservation, []Status) {
 	r, periods := v.loadReservation(id)

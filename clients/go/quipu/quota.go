@@ -39,6 +39,7 @@ type QuotaStatus struct {
 	Used      Decimal   `json:"used" doc:"Sum of the consumed and settled amounts. It can exceed the limit."`
 	Reserved  Decimal   `json:"reserved" doc:"Sum of the open reservations."`
 	Remaining Decimal   `json:"remaining" doc:"The limit minus used and reserved, but at least 0."`
+	Final     bool      `json:"final,omitzero" doc:"Only for a read with at: true if no settlement can change the period any more."`
 }
 
 // Consumption is the result of Client.Consume.

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"net/http"
 	"strconv"
+	"time"
 
 	"github.com/danielgtaylor/huma/v2"
 
@@ -58,7 +59,7 @@ func (a quotaAPI) routes() []route {
 		},
 		{
 			method: "POST", path: reservationPath + "/settle", id: "settle", tag: "quotas", rule: auth.TenantWrite,
-			summary: "End a reservation, count the real amount in its periods, and count the events. " +
+			summary: "End a reservation, and count the real amount and the events. It takes the same quotas as a consume. " +
 				"The amount 0 cancels it. A retry changes nothing.",
 			handler: a.handleSettle, request: settleJSON{}, response: quipu.Reservation{},
 			errorStatuses: []int{http.StatusNotFound, http.StatusConflict, http.StatusUnprocessableEntity},
@@ -93,7 +94,7 @@ func (a quotaAPI) routes() []route {
 		},
 		{
 			method: "GET", path: tenantPath + "/quotas/{name}", id: "checkQuota", tag: "quotas", rule: auth.TenantRead,
-			summary: "Get the used, reserved and remaining amounts of the current period.",
+			summary: "Get the used, reserved and remaining amounts of the current or the previous period.",
 			handler: a.handleCheckQuota, response: quipu.QuotaStatus{}, errorStatuses: []int{http.StatusConflict},
 			query: []queryParameter{
 				stepParam,
@@ -103,12 +104,17 @@ func (a quotaAPI) routes() []route {
 					description: "A date on which a week, month or year starts.",
 				},
 				{name: "amount", schema: nonNegativeNumber(), description: "Fail with 409 if a consume of this amount would."},
+				atParam,
 			},
 		},
 		{
 			method: "GET", path: tenantPath + "/quotas", id: "listQuotas", tag: "quotas", rule: auth.TenantRead,
 			summary: "List the quotas that admitted a request in their current or previous period.",
-			handler: a.handleListQuotas, response: quotasJSON{}, query: append(listQuery, minShareParam),
+			handler: a.handleListQuotas, response: quotasJSON{},
+			query: append(listQuery, minShareParam, atParam, queryParameter{
+				name: stepParam.name, schema: stepParam.schema,
+				description: "Return only the quotas with this step. It is required with at.",
+			}),
 		},
 		{
 			method: "GET", path: tenantPath + "/metrics/quotas", id: "scrapeQuotas", tag: "quotas", rule: auth.TenantRead,
@@ -158,9 +164,38 @@ func (a quotaAPI) handleCheckQuota(w http.ResponseWriter, r *http.Request) error
 	if query.Has("startDate") && fields.StartDate == "" {
 		return quipu.Invalid("startDate", "must not be empty; omit it or provide a value")
 	}
+	at, err := parseAt(r)
+	if err != nil {
+		return err
+	}
+	if !at.IsZero() && amount != nil {
+		return quipu.Invalid("amount", "is not allowed with at, because a consume uses the current period")
+	}
 	return a.serveQuota(w, r, store.OpGet, func(ctx context.Context, tenant string) (any, error) {
-		return a.quotas.Check(ctx, tenant, q)
+		if at.IsZero() {
+			return a.quotas.Check(ctx, tenant, q)
+		}
+		return a.quotas.CheckAt(ctx, tenant, q, at)
 	})
+}
+
+var atParam = queryParameter{
+	name: "at", schema: &huma.Schema{Type: huma.TypeString, Format: "date-time"},
+	description: "Return the period that contains this time, which must be the current or the previous one.",
+}
+
+// parseAt returns the zero time if the parameter is absent.
+func parseAt(r *http.Request) (time.Time, error) {
+	query := r.URL.Query()
+	if !query.Has(atParam.name) {
+		return time.Time{}, nil
+	}
+	text := query.Get(atParam.name)
+	at, err := time.Parse(time.RFC3339, text)
+	if err != nil || at.Unix() < 0 {
+		return at, quipu.Invalid(atParam.name, "must be a time since 1970, such as 2026-01-31T23:59:59Z, not %.64q", text)
+	}
+	return at, nil
 }
 
 // numberParameter parses a query parameter. It returns nil if the parameter is absent.
@@ -198,24 +233,37 @@ func parseMinShare(r *http.Request) (quipu.Decimal, error) {
 	return share, nil
 }
 
+func parseQuotaFilter(r *http.Request) (f quota.Filter, err error) {
+	if f.MinShare, err = parseMinShare(r); err != nil {
+		return f, err
+	}
+	if query := r.URL.Query(); query.Has(stepParam.name) {
+		if f.Step, err = parseQuotaStep(query.Get(stepParam.name)); err != nil {
+			return f, err
+		}
+	}
+	f.At, err = parseAt(r)
+	return f, err
+}
+
 func (a quotaAPI) handleListQuotas(w http.ResponseWriter, r *http.Request) error {
 	req, err := parseListRequest(r, store.ListHiddenNames, store.TypeNone)
 	if err != nil {
 		return err
 	}
-	minShare, err := parseMinShare(r)
+	filter, err := parseQuotaFilter(r)
 	if err != nil {
 		return err
 	}
 	reads := req.Limit
-	if minShare.Sign() > 0 {
+	if filter.MinShare.Sign() > 0 {
 		reads = limit.ListPage
 	}
 	if err := httpconn.AccountOf(r).Reserve(reads * quotaReadBytes); err != nil {
 		return err
 	}
 	return a.serveQuota(w, r, store.OpStat, func(ctx context.Context, _ string) (any, error) {
-		quotas, next, err := a.quotas.List(ctx, req, minShare)
+		quotas, next, err := a.quotas.List(ctx, req, filter)
 		return quotasJSON{quotas, pageBefore(next)}, err
 	})
 }
@@ -273,7 +321,7 @@ func (a quotaAPI) handleScrapeQuotas(w http.ResponseWriter, r *http.Request) err
 	}
 	var all []quipu.QuotaStatus
 	readPage := func(ctx context.Context, _ string) error {
-		quotas, next, err := a.quotas.List(ctx, req, minShare)
+		quotas, next, err := a.quotas.List(ctx, req, quota.Filter{MinShare: minShare})
 		if err != nil {
 			return err
 		}

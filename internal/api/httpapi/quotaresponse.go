@@ -115,6 +115,9 @@ func (e *quotaEncoder) statusFields(s *quipu.QuotaStatus) {
 	e.decimal(`,"used":`, s.Used)
 	e.decimal(`,"reserved":`, s.Reserved)
 	e.decimal(`,"remaining":`, s.Remaining)
+	if s.Final {
+		e.raw(`,"final":true`)
+	}
 }
 
 // startElement opens the object at index i of an array.

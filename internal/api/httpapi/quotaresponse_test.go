@@ -22,6 +22,7 @@ func TestEncodeQuotaResponses(t *testing.T) {
 		{ResetAt: start.Add(time.Millisecond)},
 		{ResetAt: start.AddDate(10_000, 0, 0)},
 		{Name: "\xff"},
+		{Final: true},
 	} {
 		c := &quipu.Consumption{
 			Quotas: []quipu.ConsumedQuota{{QuotaStatus: status}, {QuotaStatus: full, Amount: quipu.Int(7)}}, Replayed: true,

@@ -222,7 +222,6 @@ func constrainQuotas(schema func(body any) *huma.Schema) {
 	for _, body := range []any{consumeJSON{}, reserveJSON{}, settleJSON{}, quotaJSON{}, quotaAmountJSON{}} {
 		field(body, "amount").Extensions = nonNegativeNumber().Extensions
 	}
-	field(quotaJSON{}, "limit").Extensions = nonNegativeNumber().Extensions
 	field(quotaUsageJSON{}, "used").Extensions = nonNegativeNumber().Extensions
 	field(quotaUsageJSON{}, "ifUsed").Extensions = nonNegativeNumber().Extensions
 	for _, body := range []any{consumeJSON{}, reserveJSON{}} {
@@ -236,12 +235,19 @@ func constrainQuotas(schema func(body any) *huma.Schema) {
 
 	for _, body := range []any{quotaJSON{}, quotaAmountJSON{}} {
 		asName(field(body, "name")).MaxLength = new(limit.QuotaNameBytes)
+		field(body, "limit").Extensions = nonNegativeNumber().Extensions
+		field(body, "tier").Maximum = new(float64(limit.MaxTier))
 	}
-	field(quotaJSON{}, "tier").Maximum = new(float64(limit.MaxTier))
-	schema(quotaJSON{}).Extensions = object{"allOf": []object{
+	rules := []object{
 		when("step", []string{"minute", "hour", "day", "total"}, forbids("startDate")),
 		{"if": requires("tier"), "then": forbids("amount")},
-	}}
+	}
+	schema(quotaJSON{}).Extensions = object{"allOf": rules}
+	schema(quotaAmountJSON{}).Extensions = object{
+		"if":   requires("limit"),
+		"then": object{"allOf": rules},
+		"else": object{"allOf": []object{requires("amount"), forbids("tier"), forbids("startDate")}},
+	}
 	for _, body := range []any{consumeJSON{}, settleJSON{}} {
 		field(body, "events").MaxItems = new(limit.EventsPerQuotaRequest)
 	}

@@ -27,6 +27,7 @@ func (c *calendar) quota(q Quota) quotarules.Quota {
 	s := schedule{q.Step, dayNumber(q.StartDate)}
 	return quotarules.Quota{
 		Key: q.key(), Amount: q.Amount, Limit: q.Limit, Tier: q.Tier, StartDate: s.startDate, Bounds: c.bounds(s),
+		HasOwnAmount: q.HasOwnAmount, HasLimit: q.HasLimit,
 	}
 }
 
@@ -34,11 +35,7 @@ func (c *calendar) bounds(s schedule) quotarules.Bounds {
 	if b, ok := c.known[s]; ok {
 		return b
 	}
-	q := Quota{Step: s.step, StartDate: dateOf(s.startDate)}
-	start, end := q.periodAt(time.UnixMilli(c.nowMs), c.loc)
-	_, nextEnd := q.periodAt(end, c.loc)
-	// The rules have no negative times, but a node's clock can start in 1970.
-	b := quotarules.Bounds{Start: max(start.Unix(), 0), End: end.Unix(), NextEnd: nextEnd.Unix()}
+	b := Quota{Step: s.step, StartDate: dateOf(s.startDate)}.boundsAt(time.UnixMilli(c.nowMs), c.loc)
 	if c.known == nil {
 		c.known = make(map[schedule]quotarules.Bounds)
 	}
@@ -46,7 +43,18 @@ func (c *calendar) bounds(s schedule) quotarules.Bounds {
 	return b
 }
 
-const secondsPerDay = 24 * 60 * 60
+// boundsAt returns the bounds of the period that contains t.
+func (q Quota) boundsAt(t time.Time, loc *time.Location) quotarules.Bounds {
+	start, end := q.periodAt(t, loc)
+	_, nextEnd := q.periodAt(end, loc)
+	// The rules have no negative times, but a node's clock can start in 1970.
+	return quotarules.Bounds{Start: max(start.Unix(), 0), End: end.Unix(), NextEnd: nextEnd.Unix()}
+}
+
+const (
+	day           = 24 * time.Hour
+	secondsPerDay = 24 * 60 * 60
+)
 
 // dayNumber returns the stored form of Quota.StartDate, which is 0 for none.
 func dayNumber(date time.Time) int64 { return (date.Unix() - time.Time{}.Unix()) / secondsPerDay }

@@ -116,16 +116,20 @@ func (r *Request) wrongAmount(reply *quotarules.Reply) error {
 	id, i := r.ReservationID, reply.Culprit
 	switch reply.Verdict {
 	case quotarules.ForeignQuota:
-		return quipu.Invalid(fmt.Sprint("quotas/", i), "is %v, which is not a quota of the reservation %q", r.Quotas[i], id)
+		return quipu.Invalid(fmt.Sprint("quotas/", i), "is %v, which is not a quota of the reservation %q; "+
+			"to add it, give its limit", r.Quotas[i], id)
 	case quotarules.TieredQuota:
 		return quipu.Invalid(fmt.Sprint("quotas/", i), "is %v, which has a tier in the reservation %q; "+
-			"omit it, because the tiers share the amount of the request", r.Quotas[i], id)
+			"the tiers share the amount of the request, so omit the quota, or give its limit and no amount", r.Quotas[i], id)
 	}
 	parts := reply.Reservation.Parts
 	q := parseKey(parts[i].Key)
 	switch reply.Verdict {
 	case quotarules.MissingAmount:
 		return quipu.Invalid("amount", "is missing for %v, which is a quota of the reservation %q", q, id)
+	case quotarules.UnlistedQuota:
+		return quipu.Invalid("amount", "may or may not be meant for %v, of which %v was reserved; "+
+			"list that quota with its real amount", q, parts[i].Amount)
 	case quotarules.AmbiguousAmount:
 		isUnlisted := func(p quotarules.Part) bool { return !slices.ContainsFunc(r.Quotas, parseKey(p.Key).is) }
 		first := parts[slices.IndexFunc(parts, isUnlisted)]

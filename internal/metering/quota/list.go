@@ -4,22 +4,47 @@ import (
 	"context"
 	"math/big"
 	"strings"
+	"time"
 
 	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/limit"
+	"github.com/quipudb/quipu/internal/metering"
 	"github.com/quipudb/quipu/internal/quotarules"
 	"github.com/quipudb/quipu/internal/store"
 )
 
+// Filter selects the quotas and the periods of a listing. The zero value selects the current period of each quota.
+type Filter struct {
+	// MinShare omits the periods whose usage is below this share of their limit.
+	MinShare quipu.Decimal
+	// Step, unless it is 0, omits the quotas with other steps.
+	Step metering.Step
+	// At, unless it is zero, selects the periods that contain it and have admitted a request. It needs a Step, and must
+	// be within the shortest period of that step from now.
+	At time.Time
+}
+
+func (f *Filter) validate() error {
+	switch {
+	case f.At.IsZero():
+		return nil
+	case f.Step == 0:
+		return quipu.Invalid("step", "is required with at")
+	case f.Step == metering.Total:
+		return errAtForTotal
+	}
+	return nil
+}
+
 // List returns one page of the quotas that admitted a request in their current or previous period, each
-// with the limit of its last admitted request. It omits those whose usage is below minShare times that
-// limit. It uses the fields Tenant, Prefix, After and Limit of req. next is the After of the next page,
-// or empty on the last page.
-func (s *Service) List(
-	ctx context.Context, req store.ListRequest, minShare quipu.Decimal,
-) (quotas []Status, next string, err error) {
+// with the limit of its last admitted request. It uses the fields Tenant, Prefix, After and Limit of req.
+// next is the After of the next page, or empty on the last page.
+func (s *Service) List(ctx context.Context, req store.ListRequest, f Filter) (quotas []Status, next string, err error) {
+	if err := f.validate(); err != nil {
+		return nil, "", err
+	}
 	wanted := req.Limit
-	if minShare.Sign() > 0 {
+	if f.MinShare.Sign() > 0 {
 		// Few quotas may match. With small pages, a caller would need thousands of requests to find them.
 		req.Limit = limit.ListPage
 	}
@@ -27,20 +52,38 @@ func (s *Service) List(
 	if err != nil {
 		return nil, "", err
 	}
-	listed, err := s.currentPeriods(ctx, req.Tenant, c, page.Entries)
-	if err != nil {
+	listed := make([]listedQuota, 0, len(page.Entries))
+	for i := range page.Entries {
+		entry := &page.Entries[i]
+		q := parseKey(entry.Name[len(quotarules.LatestPrefix):])
+		if strings.HasPrefix(q.Name, req.Prefix) && (f.Step == 0 || q.Step == f.Step) {
+			listed = append(listed, listedQuota{entry: entry, quota: q})
+		}
+	}
+	if err := s.readPeriods(ctx, req.Tenant, c, listed, f.At); err != nil {
 		return nil, "", err
+	}
+	status := c.status
+	if !f.At.IsZero() {
+		// The periods must still have been stored at the time of the last read, which c now has.
+		if err := c.checkListingTime(f.Step, f.At); err != nil {
+			return nil, "", err
+		}
+		status = c.statusAt
 	}
 	var filter shareFilter
 	for i := range listed {
 		l := &listed[i]
-		if !l.isListed || !strings.HasPrefix(l.quota.Name, req.Prefix) || !filter.hasUsed(&l.period, minShare) {
+		if l.isInFuture {
+			return nil, "", errAtInFuture
+		}
+		if !l.isListed || !filter.hasUsed(&l.period, f.MinShare) {
 			continue
 		}
 		if len(quotas) == wanted {
 			return quotas, next, nil
 		}
-		quotas = append(quotas, c.status(l.quota, &l.period))
+		quotas = append(quotas, status(l.quota, &l.period))
 		next = l.entry.Name
 	}
 	return quotas, page.After, nil
@@ -52,6 +95,8 @@ type listedQuota struct {
 	quota    Quota
 	period   quotarules.Status
 	isListed bool
+	// isInFuture is true if Filter.At is in a period that has not begun.
+	isInFuture bool
 }
 
 func (l *listedQuota) Get(name string) (value string, exists bool) {
@@ -61,36 +106,36 @@ func (l *listedQuota) Get(name string) (value string, exists bool) {
 	return l.entry.Packed, true
 }
 
-func (l *listedQuota) inspect(v *quotarules.View, c *calendar) {
+func (l *listedQuota) inspect(v *quotarules.View, c *calendar, at time.Time) {
 	key := l.entry.Name[len(quotarules.LatestPrefix):]
-	l.quota = parseKey(key)
 	l.period, l.isListed = v.Listed(key, func(startDate int64) quotarules.Bounds {
 		return c.bounds(schedule{l.quota.Step, startDate})
 	})
+	if !at.IsZero() {
+		l.isInFuture = l.isListed && at.Unix() >= l.period.End
+		l.period, l.isListed = v.At(key, at.Unix())
+	}
 }
 
-// currentPeriods returns the current period for each entry. Most need only their listed value, which
-// keeps a scrape of a million quotas out of the name cache. Those with reservations are read again.
-func (s *Service) currentPeriods(
-	ctx context.Context, tenant string, c *calendar, entries []store.ListEntry,
-) ([]listedQuota, error) {
-	listed := make([]listedQuota, len(entries))
+// readPeriods finds the period of each quota that contains at, or the current one if at is zero. Most need only their
+// listed value, which keeps a scrape of a million quotas out of the name cache. The others are read again.
+func (s *Service) readPeriods(
+	ctx context.Context, tenant string, c *calendar, listed []listedQuota, at time.Time,
+) error {
 	var incomplete []*listedQuota
-	for i := range entries {
+	for i := range listed {
 		l := &listed[i]
-		l.entry = &entries[i]
 		v := quotarules.NewView(l, c.nowMs)
-		l.inspect(&v, c)
+		l.inspect(&v, c, at)
 		if v.Damaged() != "" {
 			incomplete = append(incomplete, l)
 		}
 	}
-	err := s.read(ctx, tenant, c, func(v *quotarules.View) {
+	return s.read(ctx, tenant, c, func(v *quotarules.View) {
 		for _, l := range incomplete {
-			l.inspect(v, c)
+			l.inspect(v, c, at)
 		}
 	})
-	return listed, err
 }
 
 // shareFilter has reusable memory for exact products. Floating point would miss a quota that is exactly

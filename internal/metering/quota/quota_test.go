@@ -281,7 +281,7 @@ func (f *fixture) period(q Quota) string {
 func (f *fixture) list(namePrefix string) string {
 	var all []Status
 	for req := (store.ListRequest{Tenant: "t", Prefix: namePrefix, Limit: 2}); ; {
-		quotas, next, err := f.List(f.t.Context(), req, quipu.Decimal{})
+		quotas, next, err := f.List(f.t.Context(), req, Filter{})
 		all, req.After = append(all, quotas...), next
 		if next == "" {
 			return summarize(all, false, err)
@@ -302,109 +302,6 @@ func (f *fixture) listOpen() string {
 }
 
 const noon = "2030-01-15T12:00:00Z"
-
-// TestStoredFormat fixes the bytes that later releases must read from the log and from the state.
-func TestStoredFormat(t *testing.T) {
-	f := newFixture(t, "UTC", "2030-01-30T23:59:30Z")
-	q := per(metering.Month, "a/b", "10").from("2026-01-31")
-	got := "\n"
-	f.pool.afterDo = func(ops []store.Op, results []store.Result) {
-		if ops[0].Kind != store.OpQuota {
-			return
-		}
-		got += fmt.Sprintf("%q, fingerprint %x\n", ops[0].Name, store.Fingerprint(&ops[0]))
-		got += fmt.Sprintf("  payload %s\n  reply %s\n", wrappedHex(store.Payload(&ops[0])), wrappedHex(results[0].Reply))
-	}
-	f.reserve("open", "2", 2*time.Minute, q)
-	f.advance(time.Minute)
-	f.consume("k", "1.5", q)
-	f.do(Request{Action: SetUsage, ID: store.RequestID{Key: "s"}, Quotas: []Quota{q.by("3")}, IfUsed: new(dec("1.5"))})
-	f.reserve("done", "4", time.Second, q)
-	f.settle("done", "5")
-	f.delete("d", per(metering.Total, "c", "0"))
-
-	tiers := []Quota{per(metering.Total, "x", "3").inTier(1), per(metering.Total, "y", "9").inTier(2)}
-	dated := usage.Event{ID: "f", Series: "users", Subject: "ann", Item: "i", Time: new(parseTime(noon))}
-	f.do(keyed(Consume, "t", withAmount("2", tiers)...).with(event("e", "tokens", "2.5"), dated))
-	f.reserve("tiers", "3", time.Second, tiers...)
-	f.do(settlement("tiers", "6").with(event("g", "tokens", "6")))
-	f.do(keyed(Consume, "dry", q).with(usage.Event{ID: "old", Series: "tokens", Time: new(time.Unix(1, 0))}))
-	for _, e := range f.stored(quotarules.Prefix) {
-		got += fmt.Sprintf("%q until %d\n  %x\n", e.Name, e.ExpireAt, e.Packed)
-	}
-	const want = `
-"\x01q/request", fingerprint 0
-  payload 02046f70656ec0a907000000000355544301d08d90aa9737000109612f62206d6f6e74680400140000be922d808eea860780cb8d8807
-    809fa18907
-  reply 000355544301808eea860780cb8d8807140000000400000001c0a907dacb8d880700000109612f62206d6f6e746880cb8d8807000400
-    00000400000001
-"\x01q/request", fingerprint 4ab43960012894a2
-  payload 010000000000000355544301b0e293aa9737000109612f62206d6f6e7468028080c89d9deb96f806140000be922d80cb8d8807809fa1
-    890780dcc48a07
-  reply 00035554430180cb8d8807809fa189071400028080c89d9deb96f8060000028080c89d9deb96f80600
-"\x01q/request", fingerprint ca59fc8773e39378
-  payload 0400000001028080c89d9deb96f80600000355544301b0e293aa9737000109612f62206d6f6e746806001400000080b1ef860780ee92
-    880780c2a68907
-  reply 00035554430180cb8d8807809fa18907140006000000000000
-"\x01q/request", fingerprint 0
-  payload 0204646f6e65e807000000000355544301b0e293aa9737000109612f62206d6f6e74680800140000be922d80cb8d8807809fa1890780
-    dcc48a07
-  reply 00035554430180cb8d8807809fa18907140006000800000001e8079fcb8d880700000109612f62206d6f6e7468809fa1890700080000
-    000800000001
-"\x01q/request", fingerprint 0
-  payload 0304646f6e6500010a000000000355544301b0e293aa97370000
-  reply 00035554430180cb8d8807809fa18907140010000000000001e8079fcb8d880701000109612f62206d6f6e7468809fa189070008000a
-    0008000a0000
-"\x01q/request", fingerprint 745aa770ba9f0a61
-  payload 050000000000000355544301b0e293aa97370001076320746f74616c00000000000000809cccf0af07809cccf0af07
-  reply 01035554430000
-"\x01q/request", fingerprint cdbfb88d65cdfd89
-  payload 010000000000000355544301b0e293aa97370002077820746f74616c04000600010000809cccf0af07809cccf0af07077920746f7461
-    6c04001200020000809cccf0af07809cccf0af07
-  reply 00035554430200809cccf0af07060004000000040000809cccf0af07120000000000000000
-"\x01q/request", fingerprint 0
-  payload 02057469657273e807000000000355544301b0e293aa97370002077820746f74616c06000600010000809cccf0af07809cccf0af0707
-    7920746f74616c06001200020000809cccf0af07809cccf0af07
-  reply 00035554430200809cccf0af07060004000200000000809cccf0af07120000000400000001e8079fcb8d8807000002077820746f7461
-    6c809cccf0af07010600000002000000077920746f74616c809cccf0af0702060000000400000001
-"\x01q/request", fingerprint 0
-  payload 0305746965727300010c00008cc196e489dce0b3f401000355544301b0e293aa97370000
-  reply 00035554430200809cccf0af07060006000000000000809cccf0af0712000a000000000001e8079fcb8d8807018cc196e489dce0b3f4
-    0102077820746f74616c809cccf0af070106000c0002000200077920746f74616c809cccf0af070206000c0004000a0000
-"\x01q/request", fingerprint b49c6d5410b82daa
-  payload 010000000000010355544301b0e293aa9737000109612f62206d6f6e74680000140000be922d80cb8d8807809fa1890780dcc48a07
-  reply 0f03555443000000000000
-"\x01q/holds/1896048000/1896048120/a/b month" until 1896048120000
-  01dacb8d8807010400
-"\x01q/l/a/b month" until 1901145600000
-  80cb8d8807809fa1890714001000be922d80dcc48a0780dcc48a070080cb8d8807809fa189070180cb8d8807809fa18907
-"\x01q/l/x total" until 0
-  00809cccf0af070600060000809cccf0af07809cccf0af0700000000
-"\x01q/l/y total" until 0
-  00809cccf0af0712000a0000809cccf0af07809cccf0af0700000000
-"\x01q/open/open" until 1896048090000
-  0400
-"\x01q/period/1896048000/a/b month" until 1898467200000
-  808eea860780cb8d880714000000be922d809fa18907809fa1890701f8cb8d8807010400000000
-"\x01q/reservation/done" until 1896134431000
-  e8079fcb8d880701000109612f62206d6f6e7468809fa189070008000a0008000a00
-"\x01q/reservation/open" until 1896134490000
-  c0a907dacb8d880700000109612f62206d6f6e746880cb8d8807000400000004000000
-"\x01q/reservation/tiers" until 1896134431000
-  e8079fcb8d8807018cc196e489dce0b3f40102077820746f74616c809cccf0af070106000c0002000200077920746f74616c809cccf0af070206000c0004000a00
-`
-	if got != want {
-		t.Errorf("got:%swant:%s", got, want)
-	}
-}
-
-func wrappedHex(data string) string {
-	var lines []string
-	for line := range slices.Chunk([]byte(data), 54) {
-		lines = append(lines, fmt.Sprintf("%x", line))
-	}
-	return strings.Join(lines, "\n    ")
-}
 
 // TestLargestRequest checks that the names, the stored reply and the sums have room for any valid request.
 func TestLargestRequest(t *testing.T) {
