@@ -206,6 +206,13 @@ def test_quotas(client: Client) -> None:
     assert denial.quota.reset_in is None
 
 
+def test_plan_with_separate_amounts(client: Client) -> None:
+    plan = [Quota("tokens", "total", 10), Quota("images", "total", 10)]
+    reservation = client.reserve(plan, 6)
+    settled = client.settle(reservation.id, 5, quotas=plan[:1], amounts={("images", "total"): 2})
+    assert [status.settled for status in settled.quotas] == [5, 2]
+
+
 def test_tiers(client: Client) -> None:
     quotas = [
         Quota("credits", "total", 50, tier=2),
@@ -297,6 +304,11 @@ def test_missing_values_send_nothing(client: Client, proxy: Proxy) -> None:
         ("step", lambda: client.check_quota(Quota("q", missing, 1))),
         ("amount", lambda: client.consume([Quota("q", "total", 1, amount=missing)])),
         ("tier", lambda: client.consume([Quota("q", "total", 1, tier=missing)])),
+        ("quotas is None", lambda: client.settle("r", 1, quotas=missing)),
+        ("quotas is .*at least one", lambda: client.settle("r", 1, quotas=iter([]))),
+        ("amounts has .*also in quotas", lambda: client.settle("r", 1, quotas=[QUOTA], amounts={("q", "total"): 1})),
+        ("at is .*time zone", lambda: client.check_quota(QUOTA, at=datetime.fromisoformat("2027-01-01"))),
+        ("at is .*datetime", lambda: list(client.quotas(step="day", at=date(2027, 1, 1)))),  # type: ignore[arg-type]
     ]
     for field, call in calls:
         with pytest.raises(InvalidError, match=field):

@@ -8,7 +8,7 @@ import os
 import ssl
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
 from dataclasses import replace
-from datetime import date, timedelta
+from datetime import date, datetime, timedelta
 from decimal import Decimal
 from functools import partial
 from types import EllipsisType
@@ -43,6 +43,7 @@ from ._values import (
     check_text,
     encode_amount,
     encode_duration,
+    encode_instant,
     encode_optional_amount,
     encode_segment,
     encode_time,
@@ -305,38 +306,41 @@ class AsyncClient:
         id: str,
         amount: Amount,
         *,
+        quotas: Iterable[Quota] | EllipsisType = ...,
         amounts: Mapping[tuple[str, Step], Amount] | None = None,
         events: Iterable[Event] = (),
         timeout: float | None = None,
     ) -> Reservation:
-        """Ends a reservation, and counts the real amount, even above the limit. The amount 0 cancels it.
+        """Ends a reservation, and counts the real amount, even above the limit. Without a plan, 0 cancels it.
 
         Args:
-            amounts: Gives single quotas without a tier their own amounts, by name and step.
+            quotas: The current plan, as for consume. Each quota changes the reserved one of its name and step, or is
+                added. A quota's own amount must be the real one, not an estimate. A retry may pass another plan.
+                Until an upgrade from 0.1 is finished, a plan fails with "upgrade-unfinished".
+            amounts: Gives quotas that have no tier, and are not in the plan, their own amounts, by name and step.
             events: Up to 16 events to count in the same commit. After EventRejectedError, settle again without that
                 event. After "no-reservation", pass them to send_events.
         """
         events = list(events)
-        quotas = [
-            {
-                "name": check_text("name", name),
-                "step": check_text("step", step),
-                "amount": encode_amount("amounts", value),
-            }
-            for (name, step), value in (amounts or {}).items()
-        ]
         body = without_none(
             amount=encode_amount("amount", amount),
-            quotas=quotas or None,
+            quotas=_wire.encode_settled_quotas(quotas, amounts or {}),
             events=_wire.encode_attached_events(events),
         )
         decode = partial(_wire.decode_reservation, events=events)
         return await self._write_quotas(check_text("id", id), decode, timeout, settle=body)
 
-    async def check_quota(self, quota: Quota, *, timeout: float | None = None) -> QuotaStatus:
+    async def check_quota(
+        self, quota: Quota, *, at: datetime | None = None, timeout: float | None = None
+    ) -> QuotaStatus:
         """Returns the status of the current period. It changes nothing.
 
         Raises QuotaExceededError if the quota has an amount, and no room for it.
+
+        Args:
+            at: Selects the period that contains this time, which must be the current or the previous one. If it was
+                used, the result has the limit of that period. The quota must have neither an amount nor the step
+                "total".
         """
         return await self._get(
             f"quotas/{encode_segment('name', quota.name)}",
@@ -346,6 +350,7 @@ class AsyncClient:
             limit=encode_amount("limit", quota.limit),
             startDate=encode_time("start_date", quota.start_date),
             amount=None if quota.amount is ... else encode_amount("amount", quota.amount),
+            at=encode_instant("at", at),
         )
 
     async def set_quota_usage(
@@ -390,14 +395,28 @@ class AsyncClient:
         return self._list(f"sets/{encode_segment('name', name)}/items", str, prefix, timeout)
 
     def quotas(
-        self, prefix: str = "", *, min_share: Amount | None = None, timeout: float | None = None
+        self,
+        prefix: str = "",
+        *,
+        step: Step | None = None,
+        at: datetime | None = None,
+        min_share: Amount | None = None,
+        timeout: float | None = None,
     ) -> AsyncIterator[QuotaStatus]:
         """Iterates over the quotas that admitted a call in their current or previous period.
 
-        min_share, from 0 to 1, selects those that have used at least that share of their limit.
+        Args:
+            step: Selects the quotas with this step.
+            at: Lists the periods that contain this time and admitted a call, instead of the current ones. It needs a
+                step, and must be within one step of now, where a month has 28 days.
+            min_share: Selects the quotas that have used at least this share of their limit, from 0 to 1.
         """
-        share = encode_optional_amount("min_share", min_share)
-        return self._list("quotas", _wire.decode_quota, prefix, timeout, minShare=share)
+        query = {
+            "step": None if step is None else check_text("step", step),
+            "at": encode_instant("at", at),
+            "minShare": encode_optional_amount("min_share", min_share),
+        }
+        return self._list("quotas", _wire.decode_quota, prefix, timeout, **query)
 
     def reservations(self, prefix: str = "", *, timeout: float | None = None) -> AsyncIterator[OpenReservation]:
         """Iterates over the open reservations."""

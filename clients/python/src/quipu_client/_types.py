@@ -174,7 +174,7 @@ class Quota:
     start_date: date | None = None
     """A date on which a week, month or year starts."""
     amount: Amount | EllipsisType = ...
-    """Replaces the amount of a consume or a reservation for this quota."""
+    """Replaces the amount of a consume, a reservation or a settlement for this quota."""
     tier: int | EllipsisType = ...
     """From 1 to 100. The quotas with a tier share the call's amount, lowest tier first, and cannot have their own."""
 
@@ -193,6 +193,9 @@ class QuotaStatus:
     reset_at: datetime | None
     reset_in: timedelta | None
     """The time from the request until reset_at, by the server's clock. None if the period had ended."""
+    _: KW_ONLY
+    final: bool = False
+    """In a read with at, whether the period ended at least 25 hours ago, so that no settlement can change it."""
 
 
 @dataclass(frozen=True)

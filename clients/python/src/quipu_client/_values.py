@@ -139,6 +139,12 @@ def encode_time(field: str, value: date | None) -> str | None:
     return value.isoformat()
 
 
+def encode_instant(field: str, value: datetime | None) -> str | None:
+    if value is not None and not isinstance(value, datetime):
+        raise InvalidError(f"{field} is {value!r}: must be a datetime with a time zone")
+    return encode_time(field, value)
+
+
 def encode_json(value: object) -> bytes:
     try:
         text = json.dumps(value, ensure_ascii=False, separators=(",", ":"))

@@ -1,9 +1,10 @@
 """The JSON objects of the HTTP API. A decoder raises one of MALFORMED if its input has another shape."""
 
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import timedelta
+from types import EllipsisType
 from typing import Any
 
 from ._errors import (
@@ -29,10 +30,12 @@ from ._types import (
     Reservation,
     ReservedQuota,
     Result,
+    Step,
     Usage,
     UsageRow,
 )
 from ._values import (
+    Amount,
     check_integer,
     check_string,
     check_strings,
@@ -136,6 +139,24 @@ def encode_quota(quota: Quota) -> dict[str, Any]:
         amount=None if quota.amount is ... else encode_amount("amount", quota.amount),
         tier=None if quota.tier is ... else check_integer("tier", quota.tier),
     )
+
+
+def encode_settled_quotas(
+    plan: Iterable[Quota] | EllipsisType, amounts: Mapping[tuple[str, Step], Amount]
+) -> list[dict[str, Any]] | None:
+    """Encodes the plan and the separate amounts of a settlement, which share one list."""
+    quotas = []
+    if plan is not ...:
+        quotas = [encode_quota(quota) for quota in plan or ()]
+        if not quotas:  # for example, a generator that reserve has exhausted
+            raise InvalidError(f"quotas is {plan!r}: must have at least one quota, or be left out")
+    planned = {(quota["name"], quota["step"]) for quota in quotas}
+    for (name, step), amount in amounts.items():
+        key = check_text("name", name), check_text("step", step)
+        if key in planned:
+            raise InvalidError(f"amounts has {key!r}, which is also in quotas: set the amount of that Quota instead")
+        quotas.append({"name": key[0], "step": key[1], "amount": encode_amount("amounts", amount)})
+    return quotas or None
 
 
 def is_problem(data: Any, status: int) -> bool:
@@ -262,6 +283,7 @@ def decode_quota(data: Any) -> QuotaStatus:
         period=decode_time(data["period"]) if "period" in data else None,
         reset_at=decode_time(data["resetAt"]) if "resetAt" in data else None,
         reset_in=timedelta(milliseconds=int(data["resetInMs"])) if "resetInMs" in data else None,
+        final=data.get("final", False),
     )
 
 
