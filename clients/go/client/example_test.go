@@ -118,24 +118,22 @@ func ExampleClient_Reserve() {
 	// settled, 8750 remaining
 }
 
-// A call costs more than its estimate. The monthly allowance pays first, and the credits pay the rest. The event that
-// bills the call commits together with the settlement.
-func ExampleClient_SettleWithEvents() {
+// A call costs more than its estimate, and the customer buys credits while it runs. The monthly allowance pays first,
+// and the credits pay the rest. The event that bills the call commits together with the settlement.
+func ExampleClient_SettleWithPlan() {
 	c := exampleClient()
 	ctx := context.Background()
-	plan := []quipu.Quota{
-		{Name: "tokens/alice", Step: "month", Limit: quipu.Int(100), Tier: 1},
-		{Name: "credits/alice", Step: "total", Limit: quipu.Int(500), Tier: 2},
-	}
+	plan := []quipu.Quota{{Name: "tokens/alice", Step: "month", Limit: quipu.Int(100), Tier: 1}}
 	start := time.Now()
 	r, err := c.Reserve(ctx, plan, quipu.Int(60), time.Minute)
 	if err != nil {
 		log.Fatal(err)
 	}
 
+	plan = append(plan, quipu.Quota{Name: "credits/alice", Step: "total", Limit: quipu.Int(500), Tier: 2})
 	customer, tokens := "alice", quipu.Int(160)
 	events := []quipu.Event{{ID: r.ID, Time: start, Name: "tokens", Subject: &customer, Value: &tokens}}
-	if r, err = c.SettleWithEvents(ctx, r.ID, tokens, events); err != nil {
+	if r, err = c.SettleWithPlan(ctx, r.ID, tokens, plan, events); err != nil {
 		log.Fatal(err)
 	}
 	for _, q := range r.Quotas {

@@ -48,9 +48,16 @@ type admission struct {
 }
 
 type settlement struct {
-	Quotas []quipu.QuotaAmount `json:"quotas,omitzero"`
-	Amount quipu.Decimal       `json:"amount"`
-	Events []json.RawMessage   `json:"events,omitzero"`
+	Quotas []any             `json:"quotas,omitzero"` // each is a quipu.Quota or a quipu.QuotaAmount
+	Amount quipu.Decimal     `json:"amount"`
+	Events []json.RawMessage `json:"events,omitzero"`
+
+	names []string // of Quotas
+}
+
+func (s *settlement) add(name string, quota any) {
+	s.names = append(s.names, name)
+	s.Quotas = append(s.Quotas, quota)
 }
 
 // encodeAttached encodes the events of a consume or a settlement. It adds neither an ID nor a time, because those would
@@ -76,10 +83,7 @@ func (r *quotaRequest) texts() []string {
 		}
 		return texts
 	}
-	for _, q := range r.Settle.Quotas {
-		texts = append(texts, q.Name)
-	}
-	return texts
+	return append(texts, r.Settle.names...)
 }
 
 type quotaResult struct {
@@ -212,9 +216,11 @@ func (c *Client) Reserve(
 // Settle ends a reservation, and counts the real amount in the periods in which it was made. The amount may exceed the
 // estimate and the limits, and the reservation may have expired. The amount 0 cancels it.
 //
-// The listed quotas get their own amounts, and all others get amount. Unless it is 0, those others
-// must have reserved equal amounts, or the error matches [quipu.ErrInvalid]. The quotas with a Tier
-// share amount, and cannot be listed.
+// Prefer [Client.SettleWithPlan], which also follows changes of the plan during the work.
+//
+// The listed quotas get their own amounts. The quotas with a Tier share amount, and cannot be listed. The others get
+// amount, but a rate limit that was reserved with its own Amount of 1 keeps that, unless amount is 0. If it is unclear
+// what a quota should count, the error matches [quipu.ErrInvalid]: list that quota.
 //
 // A retry changes nothing. If the reservation was settled with another amount, Settle returns it
 // together with an error that matches [quipu.ErrReservationClosed]. For an unknown or forgotten id,
@@ -235,11 +241,32 @@ func (c *Client) Settle(
 func (c *Client) SettleWithEvents(
 	ctx context.Context, id string, amount quipu.Decimal, events []quipu.Event, quotas ...quipu.QuotaAmount,
 ) (quipu.Reservation, error) {
+	return c.SettleWithPlan(ctx, id, amount, nil, events, quotas...)
+}
+
+// SettleWithPlan is like [Client.SettleWithEvents], but also takes the current plan, as [Client.Consume] does. Each of
+// its quotas changes the reserved one of that name and step, or is added in its current period. Credits that were
+// bought during the work can therefore pay for it. A retry may pass another plan. events may be nil.
+//
+// A quota with its own Amount counts that, even if amount is 0. It must be the real amount, not an estimate. No quota
+// may be in both plan and quotas.
+//
+// Until an upgrade from release 0.1 is finished, the error for a plan matches [quipu.ErrUpgradeUnfinished].
+func (c *Client) SettleWithPlan(
+	ctx context.Context, id string, amount quipu.Decimal, plan []quipu.Quota, events []quipu.Event,
+	quotas ...quipu.QuotaAmount,
+) (quipu.Reservation, error) {
 	encoded, err := encodeAttached(events)
 	if err != nil {
 		return quipu.Reservation{}, err
 	}
-	settle := &settlement{Quotas: quotas, Amount: amount, Events: encoded}
+	settle := &settlement{Amount: amount, Events: encoded}
+	for _, q := range plan {
+		settle.add(q.Name, q)
+	}
+	for _, q := range quotas {
+		settle.add(q.Name, q)
+	}
 	r, err := c.writeQuotas(ctx, quotaRequest{Settle: settle, events: events}, WithID(id))
 	return r.Reservation, err
 }
@@ -287,11 +314,26 @@ func (c *Client) correctQuota(
 // quotas and reservations, it is never a stale read. If q has an Amount that [Client.Consume] would
 // deny, it returns a [*QuotaError]. It ignores q.Tier.
 func (c *Client) CheckQuota(ctx context.Context, q quipu.Quota) (quipu.QuotaStatus, error) {
+	return c.checkQuota(ctx, q, url.Values{})
+}
+
+// CheckQuotaAt is like [Client.CheckQuota] for the period that contains at. If that period was used, the result has its
+// limit instead of q.Limit. The error matches [quipu.ErrInvalid] unless the period is the current or the previous one,
+// and also if q has an Amount or the step "total".
+func (c *Client) CheckQuotaAt(ctx context.Context, q quipu.Quota, at time.Time) (quipu.QuotaStatus, error) {
+	return c.checkQuota(ctx, q, url.Values{"at": {formatTime(at)}})
+}
+
+// formatTime uses UTC, because RFC 3339 cannot express every offset.
+func formatTime(t time.Time) string { return t.UTC().Format(time.RFC3339Nano) }
+
+func (c *Client) checkQuota(ctx context.Context, q quipu.Quota, query url.Values) (quipu.QuotaStatus, error) {
 	var status quipu.QuotaStatus
 	if err := quipu.ValidateName(q.Name); err != nil {
 		return status, err
 	}
-	query := url.Values{"step": {q.Step}, "limit": {q.Limit.String()}}
+	query.Set("step", q.Step)
+	query.Set("limit", q.Limit.String())
 	if q.StartDate != "" {
 		query.Set("startDate", q.StartDate)
 	}
@@ -311,7 +353,7 @@ func (c *Client) CheckQuota(ctx context.Context, q quipu.Quota) (quipu.QuotaStat
 // Quotas iterates over the quotas whose names start with prefix, and that admitted a request in
 // their current or previous period. It fetches pages as needed, and stops after the first error.
 func (c *Client) Quotas(ctx context.Context, prefix string) iter.Seq2[quipu.QuotaStatus, error] {
-	return c.QuotasNearLimit(ctx, prefix, quipu.Decimal{})
+	return c.ListQuotas(ctx, QuotaQuery{Prefix: prefix})
 }
 
 // QuotasNearLimit is like [Client.Quotas], but returns only the quotas that have used at least minShare of their limit.
@@ -319,9 +361,33 @@ func (c *Client) Quotas(ctx context.Context, prefix string) iter.Seq2[quipu.Quot
 func (c *Client) QuotasNearLimit(
 	ctx context.Context, prefix string, minShare quipu.Decimal,
 ) iter.Seq2[quipu.QuotaStatus, error] {
-	query := url.Values{"prefix": {prefix}}
-	if minShare.Sign() != 0 {
-		query.Set("minShare", minShare.String())
+	return c.ListQuotas(ctx, QuotaQuery{Prefix: prefix, MinShare: minShare})
+}
+
+// QuotaQuery selects the quotas of a listing. A field with its zero value has no effect.
+type QuotaQuery struct {
+	// Prefix selects the quotas whose names start with it.
+	Prefix string
+	// Step selects the quotas with that step.
+	Step string
+	// At lists the periods that contain this time and admitted a request, instead of the current ones. It needs a Step,
+	// and must be within one step of now, where a month has 28 days.
+	At time.Time
+	// MinShare is as for [Client.QuotasNearLimit].
+	MinShare quipu.Decimal
+}
+
+// ListQuotas is like [Client.Quotas] for the quotas that q selects.
+func (c *Client) ListQuotas(ctx context.Context, q QuotaQuery) iter.Seq2[quipu.QuotaStatus, error] {
+	query := url.Values{"prefix": {q.Prefix}}
+	if q.Step != "" {
+		query.Set("step", q.Step)
+	}
+	if !q.At.IsZero() {
+		query.Set("at", formatTime(q.At))
+	}
+	if q.MinShare.Sign() != 0 {
+		query.Set("minShare", q.MinShare.String())
 	}
 	return paginate[quipu.QuotaStatus](ctx, c, get(c.tenantPath("quotas"), query), "quotas")
 }

@@ -13,7 +13,7 @@ type Quota struct {
 	// StartDate, if not empty, is a date such as "2026-01-31" on which a week, month or year starts. A new date takes
 	// effect when the current period ends.
 	StartDate string `json:"startDate,omitzero"`
-	// Amount, if not nil, replaces the amount of a consume or a reservation for this quota.
+	// Amount, if not nil, replaces the amount of a consume, a reservation or a settlement for this quota.
 	Amount *Decimal `json:"amount,omitzero"`
 	// Tier, from 1 to 100, makes the quota share the amount of a call with the other quotas that have a tier. The
 	// amount is drawn from the lowest tier first. With 0, the quota counts the whole amount. A quota with a tier

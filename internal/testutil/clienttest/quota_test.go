@@ -136,6 +136,62 @@ func TestQuotaListings(t *testing.T) {
 	}
 }
 
+func TestPreviousPeriod(t *testing.T) {
+	ctx, s := t.Context(), newFaultyServer(t)
+	monthly := quipu.Quota{Name: "tokens", Step: "month", Limit: quipu.Int(100)}
+	quotas := []quipu.Quota{
+		monthly,
+		{Name: "tokens", Step: "year", Limit: quipu.Int(100)},
+		{Name: "tokens/large", Step: "month", Limit: quipu.Int(1000)},
+		{Name: "other", Step: "month", Limit: quipu.Int(100)},
+	}
+	_, err := s.client.Consume(ctx, quotas, quipu.Int(80))
+	must(t, err)
+
+	// RFC 3339 cannot express this offset. Without its seconds, the time would be in February.
+	endOfJanuary := time.Date(2030, 1, 31, 23, 59, 59, 999e6, time.UTC).In(time.FixedZone("", 30))
+	query := client.QuotaQuery{Prefix: "tokens", Step: "month", At: endOfJanuary}
+	query.MinShare, err = quipu.ParseDecimal("0.5")
+	must(t, err)
+	monthly.Limit = quipu.Int(5)
+	for _, day := range []int{1, 3} {
+		s.nowMs.Store(time.Date(2030, 2, day, 0, 0, 0, 0, time.UTC).UnixMilli())
+		status, err := s.client.CheckQuotaAt(ctx, monthly, endOfJanuary)
+		if err != nil || status.Used != quipu.Int(80) || status.Limit != quipu.Int(100) || status.Final != (day == 3) {
+			t.Errorf("on February %d: got %+v, %v; want 80 of 100, which is final on February 3", day, status, err)
+		}
+		if listed := collect(t, s.client.ListQuotas(ctx, query)); !reflect.DeepEqual(listed, []quipu.QuotaStatus{status}) {
+			t.Errorf("on February %d: listed %+v, want only %+v", day, listed, status)
+		}
+	}
+	_, err = s.client.CheckQuotaAt(ctx, monthly, time.Time{})
+	if e, ok := errors.AsType[*quipu.Error](err); !ok || e.Field != "at" {
+		t.Errorf("with the zero time: got %v, want an error for the field at", err)
+	}
+}
+
+func TestMalformedPlan(t *testing.T) {
+	ctx, c := t.Context(), newFaultyServer(t).direct
+	q := quipu.Quota{Name: "q", Step: "month", Limit: quipu.Int(10)}
+	r, err := c.Reserve(ctx, []quipu.Quota{q}, quipu.Int(5), 0)
+	must(t, err)
+	own := quipu.QuotaAmount{Name: q.Name, Step: q.Step, Amount: quipu.Int(1)}
+	for want, planned := range map[string]quipu.Quota{
+		"quotas/0/startDate": {Name: "other", Step: "month", StartDate: "2030-02-30"},
+		"more than once":     q,
+		"UTF-8":              {Name: "\xff", Step: "month"},
+	} {
+		_, err := c.SettleWithPlan(ctx, r.ID, quipu.Int(3), []quipu.Quota{planned}, nil, own)
+		e, ok := errors.AsType[*quipu.Error](err)
+		if !ok || e.Code != quipu.CodeInvalid || !strings.Contains(e.Field+e.Message, want) {
+			t.Errorf("got %#v, want an error with %q", err, want)
+		}
+	}
+	if r, err := c.Reservation(ctx, r.ID); err != nil || r.State != quipu.ReservationOpen {
+		t.Errorf("got %+v, %v; want an open reservation", r, err)
+	}
+}
+
 func TestCheckQuotaWithAmount(t *testing.T) {
 	c := newClient(t, client.Config{Servers: []string{serve(t, newAPIHandler(t))}})
 	q := quipu.Quota{Name: "q", Step: "total", Limit: quipu.Int(10), Amount: new(quipu.Int(6))}
