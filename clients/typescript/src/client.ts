@@ -31,6 +31,7 @@ import type {
   AddOptions,
   BatchOptions,
   CallOptions,
+  CheckQuotaOptions,
   ClientOptions,
   ConsumeOptions,
   ListOptions,
@@ -231,7 +232,8 @@ export class Client {
   }
 
   /**
-   * Counts the real amount of a reservation, even above the limit. An amount of 0 cancels the reservation.
+   * Counts the real amount of a reservation, even above the limit. Pass the current plan as `quotas`. Without a plan,
+   * an amount of 0 cancels the reservation.
    *
    * The amount counts in the periods of the reservation. To bill the events in the same periods, set their time to the
    * start of the work. If the call fails with `no-reservation`, pass them to `sendEvents`.
@@ -245,15 +247,16 @@ export class Client {
   }
 
   /**
-   * Returns the current period of a quota, and changes nothing. It ignores the `tier`.
+   * Returns the current period of a quota, or the one that contains `at`. It changes nothing, and ignores the `tier`.
    *
    * @throws {QuotaExceededError} if the quota has an `amount`, and no room for it.
    */
-  async checkQuota(quota: wire.Quota, options: CallOptions = {}): Promise<wire.QuotaStatus> {
+  async checkQuota(quota: wire.Quota, options: CheckQuotaOptions = {}): Promise<wire.QuotaStatus> {
+    const { at, ...call } = options;
     const { name, limit, amount, tier: _, ...rest } = quota;
-    const query: Query = { ...rest, limit: encodeAmount('limit', limit) };
+    const query: Query = { at, ...rest, limit: encodeAmount('limit', limit) };
     if ('amount' in quota) query.amount = encodeAmount('amount', amount);
-    return this.#read<wire.QuotaStatus>(`quotas/${encodeSegment('name', name)}`, 'remaining', query, options);
+    return this.#read<wire.QuotaStatus>(`quotas/${encodeSegment('name', name)}`, 'remaining', query, call);
   }
 
   /** Sets the usage of a quota's current period, and leaves its reservations open. It needs an admin token. */

@@ -18,7 +18,6 @@ export type {
   OpenReservation,
   Problem,
   Quota,
-  QuotaAmount,
   QuotaStatus,
   Reservation,
   ReservedQuota,

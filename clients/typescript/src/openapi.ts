@@ -36,6 +36,8 @@ export interface components {
         ConsumedQuota: {
             /** @description What the request added to this quota. With a tier, that is its share of the amount. */
             amount: string;
+            /** @description Only for a read with at: true if no settlement can change the period any more. */
+            final?: boolean;
             /** @description The limit of this request, or else of the last admitted request. */
             limit: string;
             name: string;
@@ -227,11 +229,23 @@ export interface components {
             tier?: number;
         };
         QuotaAmount: {
-            /** @description The real amount for this quota. */
-            amount: Amount;
+            /** @description The real amount for this quota (default: that of the request). */
+            amount?: Amount;
+            /** @description The limit in the current plan. With it, a quota can be added. */
+            limit?: Amount;
             name: string;
+            /**
+             * Format: date
+             * @description A date on which a week, month or year starts.
+             */
+            startDate?: string;
             /** @enum {string} */
             step: "minute" | "hour" | "day" | "week" | "month" | "year" | "total";
+            /**
+             * Format: int64
+             * @description The tier in the current plan (default: as reserved).
+             */
+            tier?: number;
         };
         QuotaRequest: {
             consume?: components["schemas"]["Consume"];
@@ -253,6 +267,8 @@ export interface components {
             quotas: components["schemas"]["QuotaStatus"][];
         };
         QuotaStatus: {
+            /** @description Only for a read with at: true if no settlement can change the period any more. */
+            final?: boolean;
             /** @description The limit of this request, or else of the last admitted request. */
             limit: string;
             name: string;
@@ -319,6 +335,8 @@ export interface components {
         ReservedQuota: {
             /** @description What this reservation asked of the quota. With a tier, that is its share of the amount. */
             amount: string;
+            /** @description Only for a read with at: true if no settlement can change the period any more. */
+            final?: boolean;
             /** @description The limit of this request, or else of the last admitted request. */
             limit: string;
             name: string;
@@ -374,7 +392,7 @@ export interface components {
             sets: components["schemas"]["ItemSet"][];
         };
         Settle: {
-            /** @description The real amount for the quotas that are not listed, or 0 to cancel. */
+            /** @description The real amount for the quotas without their own, or 0 to cancel. */
             amount?: Amount;
             /** @description Events that are counted if and only if this request is applied. */
             events?: components["schemas"]["Event"][];

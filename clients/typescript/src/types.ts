@@ -64,9 +64,28 @@ export interface ReserveOptions extends WriteOptions {
   ttlMs?: number | undefined;
 }
 
+/** The real amount for one reserved quota, which must not have a tier. */
+export interface QuotaAmount extends Pick<wire.Quota, 'name' | 'step'> {
+  amount: Amount;
+}
+
 export interface SettleOptions extends CallOptions, Pick<ConsumeOptions, 'events'> {
-  /** The quotas whose real amount differs from that of the call. They must not have a tier. */
-  quotas?: readonly wire.QuotaAmount[] | undefined;
+  /**
+   * The current plan, as for `consume`. Each quota changes the reserved one of its name and step, or is added. A
+   * quota's own `amount` must be the real one, not an estimate. A retry may pass another plan. Until an upgrade from
+   * 0.1 is finished, a plan fails with `upgrade-unfinished`.
+   *
+   * An element without a `limit` is not part of a plan, and only sets an amount.
+   */
+  quotas?: readonly (wire.Quota | QuotaAmount)[] | undefined;
+}
+
+export interface CheckQuotaOptions extends CallOptions {
+  /**
+   * A time in the current or the previous period. A string must have a time zone, as in `'2026-01-31T23:59:59Z'`. If
+   * that period was used, the result has its limit. The quota must have neither an `amount` nor the step `total`.
+   */
+  at?: Date | string | undefined;
 }
 
 export interface SetQuotaUsageOptions extends WriteOptions {
@@ -79,6 +98,13 @@ export interface ListOptions extends CallOptions {
 }
 
 export interface ListQuotasOptions extends ListOptions {
+  /** Selects the quotas with this step. */
+  step?: wire.Quota['step'] | undefined;
+  /**
+   * Lists the periods that contain this time and admitted a call, instead of the current ones. It needs a `step`, and
+   * must be within one step of now, where a month has 28 days. A string must have a time zone.
+   */
+  at?: Date | string | undefined;
   /** Selects the quotas that have used at least this share of their limit, from 0 to 1. */
   minShare?: number | undefined;
 }

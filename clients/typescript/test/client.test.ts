@@ -122,7 +122,8 @@ test('a missing or odd value is an error that names its field', async (t) => {
     [['plan'], (labels) => quipu.sendEvents([{ name: 'n', labels: { ...labels } }])],
     [['plan'], (labels) => quipu.usage('n', { labels: { ...labels } })],
     [['plan'], (labels) => quipu.usage('n', { labels: { plan: ['pro', ...Object.values(labels)] } })],
-    [['prefix', 'minShare'], (fields) => collect(quipu.quotas(fields))],
+    [['prefix', 'minShare', 'step', 'at'], (fields) => collect(quipu.quotas(fields))],
+    [['at'], (fields) => quipu.checkQuota(quota, fields)],
     [['lower', 'upper', 'ttlMs'], (fields) => quipu.add('n', 1, fields)],
     [['atomic'], (fields) => quipu.batch([{ op: 'add', name: 'n' }], fields)],
     [['ttlMs'], (fields) => quipu.reserve([quota], 1, fields)],
@@ -249,6 +250,16 @@ test('a reservation holds its amount until it is settled', async () => {
   assert.equal((await collect(quipu.quotas()))[0]?.remaining, '9.5');
 });
 
+test('a time must be valid, and have a time zone', async () => {
+  const quipu = connect();
+  const want = { code: 'invalid', message: /^at / };
+  const now = new Date().toISOString();
+  for (const at of ['', now.replace('Z', ''), now.slice(0, 10), '2027-02-30T00:00:00Z']) {
+    await assert.rejects(quipu.checkQuota({ name: 'q', step: 'year', limit: 1 }, { at }), want);
+    await assert.rejects(collect(quipu.quotas({ step: 'year', at })), want);
+  }
+});
+
 const plan = [
   { name: 'allowance', step: 'total', limit: 100, tier: 1 },
   { name: 'credits', step: 'total', limit: 500, tier: 2 },
@@ -256,7 +267,8 @@ const plan = [
 /** Each charges 160 to the plan, and returns the shares. */
 const bills: Record<string, (quipu: Client, id: string, events: AttachedEvent[]) => Promise<string[]>> = {
   consume: async (quipu, id, events) => (await quipu.consume(plan, 160, { id, events })).quotas.map((q) => q.amount),
-  settle: async (quipu, id, events) => (await quipu.settle(id, 160, { events })).quotas.map((q) => q.settled),
+  settle: async (quipu, id, events) =>
+    (await quipu.settle(id, 160, { quotas: plan, events })).quotas.map((q) => q.settled),
 };
 
 for (const [name, bill] of Object.entries(bills)) {
