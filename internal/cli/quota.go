@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -59,7 +60,7 @@ func (f *admissionFlags) quotas() ([]quipu.Quota, error) {
 	}
 	quotas := []quipu.Quota{first}
 	for _, text := range f.Quota {
-		q, err := parseQuota(text)
+		q, err := parseQuota("--quota", text)
 		if err != nil {
 			return nil, err
 		}
@@ -80,7 +81,7 @@ func (f *admissionFlags) quotas() ([]quipu.Quota, error) {
 
 var quotaPattern = regexp.MustCompile(`^(.+?)(?:,tier=([1-9]\d?|100))?(?:,start-date=([\d-]+))?$`)
 
-func parseQuota(text string) (quipu.Quota, error) {
+func parseQuota(flag, text string) (quipu.Quota, error) {
 	if parts := quotaPattern.FindStringSubmatch(text); parts != nil {
 		if q, err := parseQuotaAmount(parts[1]); err == nil {
 			tier, _ := strconv.Atoi(parts[2]) // 0 if there is none
@@ -88,7 +89,7 @@ func parseQuota(text string) (quipu.Quota, error) {
 		}
 	}
 	return quipu.Quota{}, usageErrorf(
-		"--quota must be NAME:STEP=N[,tier=1..100][,start-date=DATE], such as credits:total=500,tier=2, not %q", text)
+		"%s must be NAME:STEP=N[,tier=1..100][,start-date=DATE], such as credits:total=500,tier=2, not %q", flag, text)
 }
 
 // explainDenial gives a certain denial its exit code, and prints the quota if the output is JSON.
@@ -110,7 +111,11 @@ func formatQuota(s quipu.QuotaStatus) string {
 	if s.ResetAt.IsZero() {
 		return amounts
 	}
-	return fmt.Sprintf("%s, from %s to %s", amounts, s.Period.Format(time.RFC3339), s.ResetAt.Format(time.RFC3339))
+	text := fmt.Sprintf("%s, from %s to %s", amounts, s.Period.Format(time.RFC3339), s.ResetAt.Format(time.RFC3339))
+	if s.Final {
+		text += ", final"
+	}
+	return text
 }
 
 // quotaReport describes what a write counted in each of its quotas.
@@ -187,6 +192,7 @@ type quotaSettleCmd struct {
 	tenantFlags
 	ID     string        `arg:"" help:"Reservation ID."`
 	Amount quipu.Decimal `arg:"" help:"The real amount."`
+	Plan   []string      `sep:"none" help:"A quota of the current plan and its limit. Append ,tier=N and then ,start-date=DATE as needed. Repeatable." placeholder:"NAME:STEP=LIMIT"`
 	Quota  []string      `sep:"none" help:"Another real amount for one quota of the reservation. Repeatable." placeholder:"NAME:STEP=N"`
 }
 
@@ -198,19 +204,32 @@ func parseQuotaAmount(text string) (quipu.QuotaAmount, error) {
 			return quipu.QuotaAmount{Name: parts[1], Step: parts[2], Amount: amount}, nil
 		}
 	}
-	return quipu.QuotaAmount{}, usageErrorf("--quota must be NAME:STEP=N, such as tokens:month=420, not %q", text)
+	return quipu.QuotaAmount{}, usageErrorf(
+		"--quota must be NAME:STEP=N, such as tokens:month=420, not %q; to pass a limit or a tier, use --plan", text)
 }
 
 func (c *quotaSettleCmd) Run(ctx context.Context, cl *client.Client) error {
+	var plan []quipu.Quota
+	for _, text := range c.Plan {
+		q, err := parseQuota("--plan", text)
+		if err != nil {
+			return err
+		}
+		plan = append(plan, q)
+	}
 	var quotas []quipu.QuotaAmount
 	for _, text := range c.Quota {
 		q, err := parseQuotaAmount(text)
 		if err != nil {
 			return err
 		}
+		if slices.ContainsFunc(plan, func(p quipu.Quota) bool { return p.Name == q.Name && p.Step == q.Step }) {
+			return usageErrorf("%s:%s is in both --plan and --quota; to give it its own amount, remove it from --plan",
+				q.Name, q.Step)
+		}
 		quotas = append(quotas, q)
 	}
-	r, err := cl.Settle(ctx, c.ID, c.Amount, quotas...)
+	r, err := cl.SettleWithPlan(ctx, c.ID, c.Amount, plan, nil, quotas...)
 	if err != nil {
 		return err
 	}
@@ -221,10 +240,19 @@ func (c *quotaSettleCmd) Run(ctx context.Context, cl *client.Client) error {
 	return printOne(c.JSON, r, report.format("settled", ""))
 }
 
-type quotaCheckCmd struct{ quotaFlags }
+type quotaCheckCmd struct {
+	quotaFlags
+	At time.Time `help:"A time in the current or the previous period, such as 2026-01-31T23:59:59Z (default: now)." placeholder:"TIME"`
+}
 
 func (c *quotaCheckCmd) Run(ctx context.Context, cl *client.Client) error {
-	status, err := cl.CheckQuota(ctx, c.quota())
+	var status quipu.QuotaStatus
+	var err error
+	if c.At.IsZero() {
+		status, err = cl.CheckQuota(ctx, c.quota())
+	} else {
+		status, err = cl.CheckQuotaAt(ctx, c.quota(), c.At)
+	}
 	if err != nil {
 		return err
 	}
@@ -234,11 +262,19 @@ func (c *quotaCheckCmd) Run(ctx context.Context, cl *client.Client) error {
 type quotaListCmd struct {
 	tenantFlags
 	Prefix   string        `arg:"" optional:"" help:"List only quotas whose names have this prefix."`
+	Step     *string       `enum:"minute,hour,day,week,month,year,total" help:"List only quotas with this step."`
+	At       time.Time     `help:"List the periods that contain this time, such as 2026-01-31T23:59:59Z. It needs --step, and must be within one step of now." placeholder:"TIME"`
 	MinShare quipu.Decimal `help:"List only quotas that have used at least this share of their limit, such as 0.8." placeholder:"SHARE"`
 }
 
 func (c *quotaListCmd) Run(ctx context.Context, cl *client.Client) error {
-	return printAll(c.JSON, cl.QuotasNearLimit(ctx, c.Prefix, c.MinShare), func(s quipu.QuotaStatus) string {
+	query := client.QuotaQuery{Prefix: c.Prefix, At: c.At, MinShare: c.MinShare}
+	if c.Step != nil {
+		query.Step = *c.Step
+	} else if !c.At.IsZero() {
+		return usageErrorf("--at needs --step, such as --step month")
+	}
+	return printAll(c.JSON, cl.ListQuotas(ctx, query), func(s quipu.QuotaStatus) string {
 		return fmt.Sprintf("%v\t%v\t%v\t%s\t%s", s.Used, s.Reserved, s.Limit, s.Step, s.Name)
 	})
 }

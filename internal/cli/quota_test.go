@@ -1,6 +1,9 @@
 package cli
 
-import "testing"
+import (
+	"testing"
+	"time"
+)
 
 // TestQuotaErrors checks the exit codes. TestQuotaGuide in e2e checks the output of successful commands.
 func TestQuotaErrors(t *testing.T) {
@@ -46,4 +49,32 @@ func TestQuotaTiers(t *testing.T) {
 	for _, bad := range []string{"c:total", "c:total=5,tier=0", "c:total=5,teir=2", "c:total=5,tier=1,tier=2"} {
 		expectExit(t, "quota consume ann --quota "+bad+plan, exitUsage, "--quota must be")
 	}
+}
+
+func TestQuotaSettleWithPlan(t *testing.T) {
+	startNode(t)
+	expectExit(t, "quota reserve ann 50 --id r --limit 100 --step total --quota calls:total=60", 0, "reserved 50")
+	const settle = "quota settle r 160 --plan ann:total=120,tier=1 "
+	expectExit(t, settle+"--plan credits:total", exitUsage, "--plan must be")
+	expectExit(t, settle+"--plan credits:month=5,start-date=2026-02-30", exitFailure, "startDate must be a date")
+	expectExit(t, settle+"--quota credits:total=500,tier=2", exitUsage, "use --plan")
+	expectExit(t, settle+"--quota ann:total=1", exitUsage, "ann:total is in both --plan and --quota")
+	expectExit(t, settle+"--plan credits:total=500,tier=2 --quota calls:total=1", 0,
+		"settled 120 (ann), 1 (calls), 40 (credits)\n")
+}
+
+// TestQuotaAt uses a quota whose year began six months ago, so that it cannot end during the test.
+func TestQuotaAt(t *testing.T) {
+	startNode(t)
+	now := time.Now()
+	yearly := "ann --limit 100 --step year --start-date " + now.AddDate(0, -6, 0).Format(time.DateOnly)
+	previous := " --at " + now.AddDate(0, -9, 0).Format(time.RFC3339)
+	expectExit(t, "quota consume "+yearly+" 7 --quota ann:total=9", 0, "consumed 7")
+	expectExit(t, "quota check "+yearly+previous, 0, "used 0 of 100")
+	expectExit(t, "quota check "+yearly+previous, 0, ", final")
+	expectOutput(t, "quota list --step year", "7\t0\t100\tyear\tann")
+	expectOutput(t, "quota list --step year"+previous, "")
+	expectExit(t, "quota list"+previous, exitUsage, "--at needs --step")
+	expectExit(t, `quota list --step ""`, exitUsage, "--step must be one of")
+	expectExit(t, "quota check "+yearly+" --at 2026-01-31T23:59:59", exitUsage, "--at: ")
 }
