@@ -41,14 +41,16 @@ type driverConfig struct {
 
 // driverCall is a method with its arguments. callGoLibrary defines the methods.
 type driverCall struct {
-	Method string       `json:"method"`
-	Name   string       `json:"name"`
-	Amount string       `json:"amount"`
-	Item   string       `json:"item"`
-	Limit  string       `json:"limit"` // of the quota Name, whose step is "total"
-	ID     string       `json:"id"`    // if empty, the library generates one
-	TTLMs  int64        `json:"ttlMs"` // of a reservation; 0 for the default
-	Parts  []driverPart `json:"parts"`
+	Method string        `json:"method"`
+	Name   string        `json:"name"`
+	Amount string        `json:"amount"`
+	Item   string        `json:"item"`
+	Limit  string        `json:"limit"` // of the quota Name, whose step is "total"
+	ID     string        `json:"id"`    // if empty, the library generates one
+	TTLMs  int64         `json:"ttlMs"` // of a reservation; 0 for the default
+	Parts  []driverPart  `json:"parts"`
+	Plan   []driverQuota `json:"plan"`
+	At     string        `json:"at"` // in RFC 3339
 
 	// CancelAfterMs, unless it is 0, is when the caller gives up. Python's blocking client gets it as a timeout.
 	CancelAfterMs int64 `json:"cancelAfterMs"`
@@ -60,6 +62,16 @@ type driverPart struct {
 	Amount  string `json:"amount"`
 	Subject string `json:"subject"`
 	ID      string `json:"id"`
+}
+
+// driverQuota is a quota of a plan. It omits its optional fields, so that a driver can pass it on as it is.
+type driverQuota struct {
+	Name      string `json:"name"`
+	Step      string `json:"step"`
+	Limit     string `json:"limit"`
+	StartDate string `json:"startDate,omitzero"`
+	Amount    string `json:"amount,omitzero"`
+	Tier      int    `json:"tier,omitzero"`
 }
 
 type driverReply struct {
@@ -256,6 +268,17 @@ func callGoLibrary(ctx context.Context, c *quipuclient.Client, call driverCall) 
 	for _, p := range call.Parts {
 		quotas = append(quotas, quipu.Quota{Name: p.Name, Step: "total", Limit: quota.Limit, Amount: new(parse(p.Amount))})
 	}
+	plan := e2e.MapSlice(call.Plan, func(q driverQuota) quipu.Quota {
+		planned := quipu.Quota{Name: q.Name, Step: q.Step, Limit: parse(q.Limit), StartDate: q.StartDate, Tier: q.Tier}
+		if q.Amount != "" {
+			planned.Amount = new(parse(q.Amount))
+		}
+		return planned
+	})
+	var at time.Time
+	if call.At != "" && parseErr == nil {
+		at, parseErr = time.Parse(time.RFC3339, call.At)
+	}
 	if parseErr != nil {
 		return nil, parseErr
 	}
@@ -322,6 +345,18 @@ func callGoLibrary(ctx context.Context, c *quipuclient.Client, call driverCall) 
 	case "settle":
 		reservation, err := c.Settle(ctx, call.ID, amount)
 		return one(reservation.Settled, err)
+	case "reservePlan":
+		reservation, err := c.Reserve(ctx, plan, amount, 0, options...)
+		return one(reservation.ID, err)
+	case "settlePlan":
+		reservation, err := c.SettleWithPlan(ctx, call.ID, amount, plan, events)
+		share := func(q quipu.ReservedQuota) string { return fmt.Sprint(q.Name, " ", q.Settled) }
+		return e2e.MapSlice(reservation.Quotas, share), err
+	case "checkAt":
+		status, err := c.CheckQuotaAt(ctx, plan[0], at)
+		return one(describePeriod(status), err)
+	case "quotasAt":
+		return mapListing(c.ListQuotas(ctx, quipuclient.QuotaQuery{Step: plan[0].Step, At: at}), describePeriod)
 	case "used":
 		status, err := c.CheckQuota(ctx, quota)
 		return one(status.Used, err)
@@ -340,6 +375,10 @@ func callGoLibrary(ctx context.Context, c *quipuclient.Client, call driverCall) 
 		return mapListing(c.Reservations(ctx, ""), func(r quipu.OpenReservation) string { return r.ID })
 	}
 	return nil, fmt.Errorf("unknown method %s", call.Method)
+}
+
+func describePeriod(q quipu.QuotaStatus) string {
+	return fmt.Sprintf("%s %v of %v, final: %t", q.Name, q.Used, q.Limit, q.Final)
 }
 
 func mapListing[E any](listing iter.Seq2[E, error], f func(E) string) (values []string, _ error) {

@@ -80,6 +80,8 @@ func TestLibraryScenarios(t *testing.T) {
 	s.run(t, "denials", s.denials)
 	s.run(t, "free calls", s.freeCalls)
 	s.run(t, "reservation TTL", s.reservationTTL)
+	s.run(t, "settlement with a plan", s.settlementWithPlan)
+	s.run(t, "previous period", s.previousPeriod)
 	s.run(t, "rejections", s.rejections)
 	s.run(t, "bad call", s.badCall)
 	s.run(t, "listings", s.listings)

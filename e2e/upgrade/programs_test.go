@@ -19,7 +19,7 @@ import (
 
 // newScenarios lists the scenarios of TestLibraryScenarios that need a feature which the previous release's server
 // lacks. Empty it after each release.
-var newScenarios []string
+var newScenarios = []string{"settlement_with_a_plan", "previous_period"}
 
 // slowScenarios spend their time waiting for timeouts, and send no request that the other scenarios do not send.
 var slowScenarios = []string{

@@ -20,7 +20,10 @@ async function collect(listing, select) {
   return values;
 }
 
-async function run(client, { method, name, amount, item, limit, id, ttlMs, parts, cancelAfterMs }) {
+const newEvent = ({ amount, ...event }) => ({ ...event, value: amount });
+const describePeriod = ({ name, used, limit, final = false }) => `${name} ${used} of ${limit}, final: ${final}`;
+
+async function run(client, { method, name, amount, item, limit, id, ttlMs, parts, plan, at, cancelAfterMs }) {
   const signal = cancelAfterMs ? AbortSignal.timeout(cancelAfterMs) : undefined;
   const quota = { name, step: 'total', limit };
   switch (method) {
@@ -37,11 +40,9 @@ async function run(client, { method, name, amount, item, limit, id, ttlMs, parts
       const operations = parts.map(({ name, amount, id }) => ({ op: 'add', name, delta: amount, id }));
       return (await client.batch(operations, { atomic: method === 'atomic', signal })).map((result) => result.value);
     }
-    case 'events': {
-      const events = parts.map(({ amount, ...event }) => ({ ...event, value: amount }));
-      await client.sendEvents(events, { signal });
+    case 'events':
+      await client.sendEvents(parts.map(newEvent), { signal });
       return [];
-    }
     case 'eventWithEmptySubject':
       return client.sendEvents([{ name, subject: '' }]);
     case 'timeZone':
@@ -72,6 +73,16 @@ async function run(client, { method, name, amount, item, limit, id, ttlMs, parts
       return [(await client.reserve([quota], amount, { id, signal, ttlMs: ttlMs || undefined })).id];
     case 'settle':
       return [(await client.settle(id, amount, { signal })).settled];
+    case 'reservePlan':
+      return [(await client.reserve(plan, amount, { id })).id];
+    case 'settlePlan': {
+      const { quotas } = await client.settle(id, amount, { quotas: plan, events: (parts ?? []).map(newEvent) });
+      return quotas.map((status) => `${status.name} ${status.settled}`);
+    }
+    case 'checkAt':
+      return [describePeriod(await client.checkQuota(plan[0], { at }))];
+    case 'quotasAt':
+      return collect(client.quotas({ step: plan[0].step, at: at && new Date(at) }), describePeriod);
     case 'used':
     case 'reserved':
       return [(await client.checkQuota(quota))[method]];

@@ -8,7 +8,7 @@ import ssl
 import sys
 from collections.abc import AsyncIterator, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from datetime import date, timedelta
+from datetime import date, datetime, timedelta
 from decimal import Decimal
 from types import SimpleNamespace
 
@@ -50,11 +50,24 @@ def new_event(part):
     return quipu.Event(part.name, Decimal(part.amount), id=part.id or None, **subject)
 
 
+def new_quota(fields):
+    fields = dict(vars(fields))
+    if start_date := fields.pop("startDate", None):
+        fields["start_date"] = date.fromisoformat(start_date)
+    return quipu.Quota(**fields)
+
+
+def describe_period(quota):
+    return f"{quota.name} {quota.used:f} of {quota.limit:f}, final: {json.dumps(quota.final)}"
+
+
 async def run(client, call):
     invoke = functools.partial(invoke_until, call.cancelAfterMs / 1000)
     id = call.id or None
     amount = Decimal(call.amount or 0)
     quota = quipu.Quota(call.name, "total", call.limit)
+    plan = [new_quota(fields) for fields in call.plan or ()]
+    at = datetime.fromisoformat(call.at) if call.at else None
     match call.method:
         case "add":
             return [await invoke(client.add, call.name, amount, id=id)]
@@ -100,6 +113,15 @@ async def run(client, call):
             return [(await invoke(client.reserve, [quota], amount, ttl=ttl, id=id)).id]
         case "settle":
             return [(await invoke(client.settle, id, amount)).settled]
+        case "reservePlan":
+            return [(await invoke(client.reserve, plan, amount, id=id)).id]
+        case "settlePlan":
+            settled = await invoke(client.settle, id, amount, quotas=plan, events=map(new_event, call.parts or ()))
+            return [f"{status.name} {status.settled:f}" for status in settled.quotas]
+        case "checkAt":
+            return [describe_period(await invoke(client.check_quota, plan[0], at=at))]
+        case "quotasAt":
+            return map(describe_period, await invoke(client.quotas, step=plan[0].step, at=at))
         case "used" | "reserved":
             return [getattr(await invoke(client.check_quota, quota), call.method)]
         case "counters" | "sets" | "quotas":

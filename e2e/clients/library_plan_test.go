@@ -1,0 +1,70 @@
+//go:build integration
+
+package clients
+
+import (
+	"slices"
+	"time"
+
+	"github.com/quipudb/quipu/e2e"
+)
+
+// settlementWithPlan checks that a settlement follows a change of the plan, and counts once despite lost responses.
+func (s *libraryScenarios) settlementWithPlan(direct caller) {
+	plan := []driverQuota{
+		{Name: "calls", Step: "total", Limit: "10", Amount: "1"},
+		{Name: "allowance", Step: "total", Limit: "100", Tier: 1},
+		{Name: "overage", Step: "total", Limit: "1000", Tier: 3},
+	}
+	c, proxy := direct.behindProxy()
+	c.apply(driverCall{Method: "reservePlan", ID: "job", Amount: "50", Plan: plan})
+
+	credits := driverQuota{Name: "credits", Step: "total", Limit: "40.5", Tier: 2}
+	settle := driverCall{
+		Method: "settlePlan", ID: "job", Amount: "160", Plan: append(slices.Clone(plan), credits),
+		Parts: []driverPart{{Name: "tokens", Amount: "160", ID: "job"}},
+	}
+	shares := []string{"calls 1", "allowance 100", "credits 40.5", "overage 19.5"}
+	proxy.inject(lostResponse, nodeRefusal)
+	c.expect(settle, "unknown")
+	proxy.inject(lostResponse, truncatedResponse)
+	c.expectValues(settle, shares...)
+	proxy.finish()
+
+	// Another process repeats the settlement with the plan of the reservation.
+	settle.Plan = plan
+	s.withNextLibrary(direct).expectValues(settle, shares...)
+	c.expectCount("settle", "credits", "40.5")
+	c.expectCount("add", "tokens", 160)
+
+	// The call still counts if the work has cost nothing.
+	c.apply(driverCall{Method: "reservePlan", ID: "free", Amount: "50", Plan: plan})
+	free := driverCall{Method: "settlePlan", ID: "free", Amount: "0", Plan: plan}
+	c.expectValues(free, "calls 1", "allowance 0", "overage 0")
+	c.expectCount("settle", "calls", 2)
+}
+
+// previousPeriod checks the reads with a time. The quota's year began six months ago, so it cannot end during the test.
+func (s *libraryScenarios) previousPeriod(c caller) {
+	now := time.Now().In(time.FixedZone("", 5*60*60)) // a URL must escape the plus sign
+	yearly := driverQuota{Name: "yearly", Step: "year", Limit: "100"}
+	yearly.StartDate = now.AddDate(0, -6, 0).Format(time.DateOnly)
+	plan := []driverQuota{yearly, {Name: "forever", Step: "total", Limit: "100"}}
+	c.apply(driverCall{Method: "reservePlan", ID: "job", Amount: "1", Plan: plan})
+	c.apply(driverCall{Method: "settle", ID: "job", Amount: "7"})
+
+	yearly.Limit = "200"
+	read := func(method string, monthsAgo int) driverCall {
+		at := now.AddDate(0, -monthsAgo, 0).Format(time.RFC3339)
+		return driverCall{Method: method, Plan: []driverQuota{yearly}, At: at}
+	}
+	const current = "yearly 7 of 100, final: false"
+	c.expectValues(read("checkAt", 1), current)
+	c.expectValues(read("quotasAt", 1), current)
+	c.expectValues(driverCall{Method: "quotasAt", Plan: plan}, current)
+	c.expectValues(read("checkAt", 9), "yearly 0 of 200, final: true")
+	c.expectValues(read("quotasAt", 9))
+	for _, method := range []string{"checkAt", "quotasAt"} {
+		e2e.CheckContains(c.t, c.expect(read(method, 24), "not applied: invalid").Message, "at must")
+	}
+}
