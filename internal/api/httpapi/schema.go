@@ -243,11 +243,11 @@ func constrainQuotas(schema func(body any) *huma.Schema) {
 		{"if": requires("tier"), "then": forbids("amount")},
 	}
 	schema(quotaJSON{}).Extensions = object{"allOf": rules}
-	schema(quotaAmountJSON{}).Extensions = object{
-		"if":   requires("limit"),
-		"then": object{"allOf": rules},
-		"else": object{"allOf": []object{requires("amount"), forbids("tier"), forbids("startDate")}},
-	}
+	// An element of a settlement is either that of a plan, or only an amount.
+	schema(quotaAmountJSON{}).Extensions = object{"anyOf": []object{
+		{"allOf": append([]object{requires("limit")}, rules...)},
+		{"allOf": []object{requires("amount"), forbids("limit"), forbids("tier"), forbids("startDate")}},
+	}}
 	for _, body := range []any{consumeJSON{}, settleJSON{}} {
 		field(body, "events").MaxItems = new(limit.EventsPerQuotaRequest)
 	}
