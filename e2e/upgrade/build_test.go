@@ -15,9 +15,6 @@ import (
 	"github.com/quipudb/quipu/internal/testutil/repo"
 )
 
-// testedReleases is how many of the newest recorded releases are tested.
-const testedReleases = 1
-
 // A build is a source tree with its quipu binary.
 type build struct {
 	name         string // "previous" or "current"
@@ -60,53 +57,13 @@ func (b build) features(t *testing.T) (features []feature) {
 	return features
 }
 
-type release struct{ name, revision string }
-
-// numbers returns the major, minor and patch number of a recorded release.
-func (r release) numbers() []int {
-	n := make([]int, 3)
-	fmt.Sscanf(r.name, "%d.%d.%d", &n[0], &n[1], &n[2])
-	return n
-}
-
-// previousReleases returns the releases to test, as the package comment describes.
-func previousReleases(t *testing.T) (releases []release) {
-	if revision := os.Getenv("QUIPU_PREVIOUS_RELEASE"); revision != "" {
-		return []release{{"custom", revision}}
-	}
-	files, err := filepath.Glob(repo.Path(t, "e2e/testdata/releases/*/commit"))
-	if err != nil {
-		t.Fatal(err)
-	}
-	for _, file := range files {
-		commit, err := os.ReadFile(file)
-		if err != nil {
-			t.Fatal(err)
-		}
-		releases = append(releases, release{filepath.Base(filepath.Dir(file)), strings.TrimSpace(string(commit))})
-	}
-	if len(releases) == 0 {
-		return []release{{"HEAD", "HEAD"}}
-	}
-	slices.SortFunc(releases, func(a, b release) int { return slices.Compare(b.numbers(), a.numbers()) })
-	return releases[:min(testedReleases, len(releases))]
-}
-
-// build unpacks the release into a temporary directory, and builds it there. The Makefile sets -trimpath, so Go's build
-// cache provides every package that has been compiled before, in any directory.
-func (r release) build(t *testing.T) build {
-	root := repo.Path(t, ".")
-	git := func(args ...string) *exec.Cmd {
-		// The tests run as root, and Git distrusts a checkout that belongs to another user.
-		return exec.Command("git", append([]string{"-C", root, "-c", "safe.directory=*"}, args...)...)
-	}
-	if git("cat-file", "-e", r.revision+"^{commit}").Run() != nil {
-		run(t, git("fetch", "--no-tags", "--no-write-fetch-head", "origin", r.revision)) // a shallow checkout lacks it
-	}
-	archive, tree := filepath.Join(t.TempDir(), "source.tar"), t.TempDir()
-	run(t, git("archive", "--output", archive, r.revision))
-	run(t, exec.Command("tar", "-xf", archive, "-C", tree))
-	run(t, exec.Command("make", "-C", tree, "build", "VERSION="+r.name))
+// previousBuild unpacks the previous release into a temporary directory, and builds it there. The Makefile sets
+// -trimpath, so Go's build cache provides every package that has been compiled before, in any directory.
+func previousBuild(t *testing.T) build {
+	tree := t.TempDir()
+	release := strings.TrimSpace(run(t, exec.Command(repo.Path(t, "scripts/previous-release.sh"), tree)))
+	t.Logf("the previous release is %s", release)
+	run(t, exec.Command("make", "-C", tree, "build", "VERSION="+release))
 
 	// The libraries' tests find their tools by the hash of these files, and only the current tools are installed.
 	for _, file := range []string{"clients/python/requirements-dev.txt", "clients/typescript/package-lock.json"} {

@@ -26,6 +26,10 @@ type client struct {
 	nodes    []*e2e.Server
 	redis    []*redis.Client // for each node
 	attempts atomic.Int64
+
+	// version is the ledger version in effect, and maxVersion is the highest that the nodes support. The load keeps
+	// those of the previous release.
+	version, maxVersion uint64
 }
 
 func newClient(t *testing.T, importer build, nodes ...*e2e.Server) *client {

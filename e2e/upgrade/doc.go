@@ -5,8 +5,8 @@
 //	features_test.go  the work that one build leaves half done and the other continues; add a new feature here
 //	programs_test.go  the libraries, package persist and the importer of one build, with the server of the other
 //
-// The previous release is the newest one that has a file e2e/testdata/releases/X/commit, or HEAD if there is none. To
-// test against another Git revision, name it in QUIPU_PREVIOUS_RELEASE:
+// The previous release is the newest one that has a file e2e/testdata/releases/X/commit. To test against another Git
+// revision, name it in QUIPU_PREVIOUS_RELEASE:
 //
-//	QUIPU_PREVIOUS_RELEASE=main go test -v -tags integration ./e2e/upgrade -run 'TestUpgrade/.*/embedded'
+//	QUIPU_PREVIOUS_RELEASE=main go test -v -tags integration ./e2e/upgrade -run 'TestUpgrade/embedded'
 package upgrade

@@ -5,6 +5,7 @@ package upgrade
 import (
 	"fmt"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -117,7 +118,7 @@ type drill struct {
 	t        *testing.T
 	cluster  cluster
 	nodes    []*e2e.Server
-	features []feature
+	features []feature // for the tenants of the stages
 	load     *load
 	tenants  []*tenant
 	started  time.Time
@@ -127,12 +128,26 @@ type drill struct {
 }
 
 func startDrill(t *testing.T, b builds, c cluster) *drill {
-	d := &drill{builds: b, t: t, cluster: c, nodes: c.members(), features: b.previous.features(t), started: time.Now()}
+	d := &drill{builds: b, t: t, cluster: c, nodes: c.members(), started: time.Now()}
 	d.previousVersion = maxVersion(d.nodes[0])
 	d.version = d.previousVersion
+	released := b.previous.features(t)
+	d.features = slices.Clone(released)
+	for _, feature := range allFeatures {
+		if feature.version > d.previousVersion {
+			d.features = append(d.features, feature)
+		}
+	}
 	// An importer runs on another machine, and may be upgraded long after the cluster.
-	d.load = startLoad(newClient(t, b.previous, d.nodes...), d.features)
+	d.load = startLoad(d.newClient(b.previous, d.nodes...), released)
 	return d
+}
+
+// newClient returns a client that knows the ledger versions as they are now. The nodes must all run one build.
+func (d *drill) newClient(importer build, nodes ...*e2e.Server) *client {
+	c := newClient(d.t, importer, nodes...)
+	c.version, c.maxVersion = d.version, maxVersion(nodes[0])
+	return c
 }
 
 // stage logs the start of a stage. It ends the test if an earlier stage has failed.
@@ -159,7 +174,7 @@ func (d *drill) workOnAll(leader *e2e.Server) { d.workOn(d.tenants, leader, lead
 
 func (d *drill) workOn(tenants []*tenant, through, leader *e2e.Server) {
 	d.cluster.lead(leader)
-	c := newClient(d.t, d.buildOf(through), through)
+	c := d.newClient(d.buildOf(through), through)
 	for _, tenant := range tenants {
 		tenant.resume(c)
 	}
@@ -239,7 +254,7 @@ func (d *drill) restore(b backup) {
 	run(d.t, d.current.quipu("verify", b.file))
 	node := d.cluster.restore(d.current, b.file)
 	d.nodes, d.version = []*e2e.Server{node}, d.previousVersion
-	c := newClient(d.t, d.current, node)
+	c := d.newClient(d.current, node)
 	for _, tenant := range b.tenants {
 		tenant.resume(c)
 	}
@@ -247,6 +262,7 @@ func (d *drill) restore(b backup) {
 
 	d.stage("the upgrade of the restored cluster is finished")
 	d.finish(node)
+	c = d.newClient(d.current, node)
 	for _, tenant := range b.tenants {
 		tenant.resume(c)
 	}

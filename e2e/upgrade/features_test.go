@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/quipudb/quipu/e2e"
+	"github.com/quipudb/quipu/internal/store"
 )
 
 // A feature is a kind of work that one build can leave half done, and that the other must continue.
@@ -21,6 +22,9 @@ import (
 // may differ between releases, check only that it stands, as ownAmounts does.
 type feature struct {
 	name string
+	// version, unless it is 0, is the ledger version that came with the feature. Such a feature takes part in the stages
+	// even if the previous release lacks it, and must check the client's versions to know what to expect.
+	version uint64
 	// setUp, unless it is nil, runs before a tenant's first round.
 	setUp func(v *visit)
 	// write sends the writes of round n, and checks their results. Later calls with the same n are retries, which must
@@ -33,6 +37,7 @@ type feature struct {
 var allFeatures = []feature{
 	timeZone, counters, expiry, hashes, itemSets, atomicBatches, redisCommands, scripts,
 	events, closedPeriod, erasedSubject, quotas, reservations, ownAmounts, openTelemetry, accessLog,
+	settlementRules, readsAtTime,
 }
 
 // f keeps the requests below short.
@@ -308,6 +313,132 @@ func settleJob(v *visit, job string) string {
 	}
 	return f(`{"state": "settled", "quotas": [{"used": %s, "reserved": 0}, {"used": %s, "reserved": 0}]}`,
 		answer.Quotas[0].Used, answer.Quotas[1].Used)
+}
+
+// The jobs of settlementRules. Each has a reservation, and quotas of its own.
+const (
+	earlyJob   = "early"   // is settled in round 2, at any ledger version
+	lateJob    = "late"    // stays open until the upgrade is finished, and is then settled without a plan
+	plannedJob = "planned" // stays open until the upgrade is finished, and is then settled with a plan
+)
+
+var jobs = []string{earlyJob, lateJob, plannedJob}
+
+// Round 1 reserves an estimate of 1 for each job, with 400 credits. A worker with a stale plan then consumes 1, with no
+// credits. Later rounds settle the jobs with 500, or retry that. A settlement without a plan must follow the rules of
+// the ledger version at which the job was reserved.
+var settlementRules = feature{
+	name:    "settlement rules",
+	version: store.PlanVersion,
+	setUp: func(v *visit) {
+		v.remembered["plain settlement"] = settledByNewRules
+		if v.client.version < store.PlanVersion {
+			v.remembered["plain settlement"] = settledByOldRules
+		}
+		for _, job := range jobs {
+			v.remembered[job] = openJob
+		}
+	},
+	write: func(v *visit, n int) {
+		if n == 1 {
+			for _, job := range jobs {
+				startJob(v, job)
+			}
+			return
+		}
+		settle := func(job, body, want string) {
+			v.expect(f("POST reservations/%s/settle", job), body, want)
+			v.remembered[job] = want
+		}
+		settle(earlyJob, `{"amount": 500}`, v.remembered["plain settlement"])
+
+		promotion := f(`{"name": "%s-promotion", "step": "total", "limit": 20, "tier": 1}`, plannedJob)
+		withPlan := f(`{"amount": 500, "quotas": [%s, %s],
+			"events": [{"id": "planned", "name": "pages", "subject": "ann", "value": 500}]}`,
+			promotion, jobQuotas(plannedJob, 450))
+		request := f("POST reservations/%s/settle", plannedJob)
+		switch {
+		case v.client.maxVersion < store.PlanVersion:
+			v.expectError(request, withPlan, "invalid")
+		case v.client.version < store.PlanVersion:
+			r := v.send(request, withPlan)
+			if r.status != http.StatusConflict || !strings.Contains(r.body, "quipu upgrade finish") {
+				v.errorf("%s: got %d %s, want 409 with the remedy", request, r.status, r.body)
+			}
+		default:
+			settle(plannedJob, withPlan, settledWithPlan)
+			settle(lateJob, `{"amount": 500}`, v.remembered["plain settlement"])
+		}
+	},
+	read: func(v *visit, _ int) {
+		for _, job := range jobs {
+			v.get("reservations/"+job, v.remembered[job])
+		}
+		promotion, pages := 0, 0
+		if v.remembered[plannedJob] == settledWithPlan {
+			promotion, pages = 20, 500
+		}
+		v.get(f("quotas/%s-promotion?step=total&limit=20", plannedJob), f(`{"used": %d}`, promotion))
+		v.expectUsage("name=pages", pages)
+	},
+}
+
+// The states of a job's reservation. The quotas are credits, overage, calls, and the promotion that the plan adds.
+const (
+	openJob = `{"state": "open", "quotas": [
+		{"used": 0, "reserved": 1, "limit": 0}, {"used": 1, "reserved": 0}, {"used": 1, "reserved": 1}]}`
+	settledByOldRules = `{"state": "settled", "quotas": [
+		{"used": 0, "reserved": 0}, {"used": 501, "reserved": 0}, {"used": 501, "reserved": 0}]}`
+	settledByNewRules = `{"state": "settled", "quotas": [
+		{"used": 400, "reserved": 0}, {"used": 101, "reserved": 0}, {"used": 2, "reserved": 0}]}`
+	settledWithPlan = `{"state": "settled", "quotas": [
+		{"used": 450, "reserved": 0}, {"used": 31, "reserved": 0}, {"used": 2, "reserved": 0}, {"used": 20}]}`
+)
+
+// jobQuotas returns the elements of a job's plan: two tiers, and a rate limit with its own amount.
+func jobQuotas(job string, credits int) string {
+	return f(`{"name": "%[1]s-credits", "step": "total", "limit": %[2]d, "tier": 2},
+		{"name": "%[1]s-overage", "step": "total", "limit": 1000, "tier": 3},
+		{"name": "%[1]s-calls", "step": "total", "limit": 1000, "amount": 1}`, job, credits)
+}
+
+// startJob sends or retries the reservation of a job, and the consume of the worker with the stale plan.
+func startJob(v *visit, job string) {
+	reservation := f(`{"amount": 1, "ttlMs": 3600000, "quotas": [%s]}`, jobQuotas(job, 400))
+	if v.remembered[job] == openJob {
+		v.expect("PUT reservations/"+job, reservation, `{"state": "open"}`)
+	} else {
+		v.expectError("PUT reservations/"+job, reservation, "reservation-closed")
+	}
+	v.expect("POST consume stale-"+job, f(`{"amount": 1, "quotas": [%s]}`, jobQuotas(job, 0)),
+		`{"quotas": [{"amount": 0}, {"amount": 1}, {"amount": 1}]}`)
+}
+
+// A node that knows the parameter "at" answers it at any ledger version. Any other node must refuse it, rather than
+// answer for the current period.
+var readsAtTime = feature{
+	name:    "reads at a time",
+	version: store.PlanVersion,
+	write: func(v *visit, n int) {
+		body := f(`{"amount": 3, "quotas": [{"name": "invoiced", "step": "month", "startDate": %q, "limit": 1000000}]}`,
+			v.monthStart())
+		v.expect(f("POST consume invoiced-%d", n), body, f(`{"quotas": [{"used": %d}]}`, 3*n))
+	},
+	read: func(v *visit, n int) {
+		get := f("quotas/invoiced?step=month&limit=7&startDate=%s&at=", v.monthStart())
+		list := "quotas?prefix=invoiced&step=month&at="
+		thisPeriod, lastPeriod := v.ago(0), v.ago(15*e2e.Day)
+		if v.client.maxVersion < store.PlanVersion {
+			v.expectError("GET "+get+lastPeriod, "", "invalid")
+			v.expectError("GET "+list+lastPeriod, "", "invalid")
+			return
+		}
+		used := f(`{"used": %d, "limit": 1000000, "final": null}`, 3*n)
+		v.get(get+thisPeriod, used)
+		v.get(list+thisPeriod, `{"quotas": [`+used+`]}`)
+		v.get(get+lastPeriod, `{"used": 0, "limit": 7, "final": true}`)
+		v.get(list+lastPeriod, `{"quotas": []}`)
+	},
 }
 
 // If a stream's identity changes, a cumulative point counts in full again, and a retried delta point counts twice.
