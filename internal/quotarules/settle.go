@@ -120,7 +120,7 @@ func (r *Reservation) settledParts(req *Request) (parts []Part, v Verdict, culpr
 		switch q := req.quota(part.Key); {
 		case q != nil:
 			part.Settled = req.amountFor(q)
-			if q.HasLimit {
+			if q.HasLimit && keepsOwnAmounts { // otherwise a retry could get another hasOnlyOwnAmounts
 				part.hasOwnAmount = q.HasOwnAmount
 			}
 		case part.hasOwnAmount && (keepsOwnAmounts || part.isAdded):
@@ -129,7 +129,7 @@ func (r *Reservation) settledParts(req *Request) (parts []Part, v Verdict, culpr
 			}
 		case req.DefaultAmount == nil:
 			return nil, MissingAmount, i
-		case req.DefaultAmount.Sign() == 0 || part.isAdded:
+		case req.DefaultAmount.Sign() == 0 || part.isAdded || r.IsSettled && keepsOwnAmounts:
 			part.Settled = *req.DefaultAmount
 		case part.hasOwnAmount && !hasOnlyOwnAmounts:
 			// An own amount of 1 counts calls. Any other could be an estimate.

@@ -349,6 +349,29 @@ func TestLargestTiers(t *testing.T) {
 	expect(f.settle("zero", "1"), "overflow")
 }
 
+// TestRetryOfPlan checks retries of plans that change which quotas have their own amounts.
+func TestRetryOfPlan(t *testing.T) {
+	tokens, images := per(metering.Total, "tokens", "1000"), per(metering.Total, "images", "1000")
+	calls := per(metering.Total, "calls", "10")
+	own := func(q Quota, amount string) Quota {
+		q.HasOwnAmount = true
+		return q.by(amount)
+	}
+	planned := func(q Quota) Quota {
+		q.HasLimit = true
+		return q
+	}
+	for _, tc := range []struct{ reserved, first, retry []Quota }{
+		{[]Quota{tokens, own(calls, "1")}, []Quota{planned(own(tokens, "5"))}, []Quota{planned(own(tokens, "5"))}},
+		{[]Quota{tokens, own(images, "2")}, []Quota{planned(images)}, []Quota{planned(calls)}},
+	} {
+		f := newFixture(t, "UTC", noon)
+		f.reserve("r", "9", time.Minute, tc.reserved...)
+		first := f.settle("r", "5", tc.first...)
+		f.expect(f.settle("r", "5", tc.retry...), first+", replayed")
+	}
+}
+
 func TestInvalidRequests(t *testing.T) {
 	f, q := newFixture(t, "UTC", noon), per(metering.Day, "api", "1")
 	f.expect(f.consume("", "1", make([]Quota, limit.QuotasPerRequest+1)...), "invalid quotas")
