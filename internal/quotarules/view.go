@@ -52,14 +52,18 @@ func (v *View) Listed(key string, bounds func(startDate int64) Bounds) (s Status
 }
 
 // At returns the period that contains a time, with the limit of its last admitted request. ok is false if that period
-// has admitted no request, or if the period after it has ended.
-func (v *View) At(key string, at int64) (s Status, ok bool) {
+// has admitted no request, or if the period after it has ended. bounds returns the calendar's period for that time.
+func (v *View) At(key string, at int64, bounds func(startDate int64) Bounds) (s Status, ok bool) {
 	latest := v.latest(key)
 	p := latest
 	for _, recent := range latest.others.recent {
 		if !p.contains(at) && at < recent.end {
 			p = v.loadPeriod(key, periodName(key, recent.end))
 		}
+	}
+	// If log time has jumped ahead and was set back, the period may no longer be among the recent ones.
+	if !p.contains(at) && at < latest.others.lastEnd {
+		p = v.loadPeriod(key, periodName(key, bounds(latest.startDate).End))
 	}
 	return p.Status, p.contains(at) && v.isListed(&p)
 }

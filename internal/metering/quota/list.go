@@ -113,7 +113,7 @@ func (l *listedQuota) inspect(v *quotarules.View, c *calendar, at time.Time) {
 	})
 	if !at.IsZero() {
 		l.isInFuture = l.isListed && at.Unix() >= l.period.End
-		l.period, l.isListed = v.At(key, at.Unix())
+		l.period, l.isListed = c.storedPeriod(v, l.quota, at)
 	}
 }
 

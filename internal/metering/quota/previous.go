@@ -30,7 +30,7 @@ func (s *Service) CheckAt(ctx context.Context, tenant string, q Quota, at time.T
 	var isStored bool
 	var knownEnds []int64
 	err = s.read(ctx, tenant, c, func(v *quotarules.View) {
-		period, isStored = v.At(q.key(), at.Unix())
+		period, isStored = c.storedPeriod(v, q, at)
 		knownEnds = v.KnownEnds(q.key())
 	})
 	if err != nil {
@@ -42,6 +42,13 @@ func (s *Service) CheckAt(ctx context.Context, tenant string, q Quota, at time.T
 		}
 	}
 	return c.statusAt(q, &period), nil
+}
+
+// storedPeriod returns the period of q that contains at. See quotarules.View.At.
+func (c *calendar) storedPeriod(v *quotarules.View, q Quota, at time.Time) (quotarules.Status, bool) {
+	return v.At(q.key(), at.Unix(), func(startDate int64) quotarules.Bounds {
+		return Quota{Step: q.Step, StartDate: dateOf(startDate)}.boundsAt(at, c.loc)
+	})
 }
 
 var errAtForTotal = quipu.Invalid("at", "is not allowed for the step total, which has only one period")
