@@ -92,6 +92,9 @@ func (s *Store) Resident(ops []store.Op, hashes []uint64, hints []uint32) bool {
 // Load implements store.Store.
 func (s *Store) Load(ctx context.Context, ops []store.Op) error {
 	err := s.gate.Check(ops, func() (uint64, error) {
+		if s.LedgerVersion() == ledger.MaxVersion {
+			return ledger.MaxVersion, nil // nothing is rejected, so the read need not be linearizable
+		}
 		err := s.reads.Wait(ctx)
 		return s.LedgerVersion(), err
 	})
