@@ -22,10 +22,11 @@ import (
 // hours and totals in UTC. If several answers are correct, it joins them with the separator "or".
 type model struct {
 	now          time.Time
+	version      uint64 // of the ledger
 	changes      []change
 	results      map[string]keyedResult // by request ID
 	reservations map[string]*admission
-	latest       map[string]change      // by quota, the last change other than a settlement
+	latest       map[string]change      // by quota, the last change by an admission or a correction
 	events       map[string]billedEvent // by series and ID
 	batches      int
 	closedBefore time.Time
@@ -54,23 +55,34 @@ type keyedResult struct{ request, result string }
 
 // admission is an admitted reservation.
 type admission struct {
-	Request
-	at, expiry time.Time
-	expired    bool    // stays true after a clock reset
-	held       []int64 // by quota
-	settled    []int64 // the amounts of the settlement, before the tiers split them
-	paid       []int64 // by quota
-	events     string  // of the settlement
+	request string // its content
+	version uint64
+	parts   []part
+	expiry  time.Time
+	expired bool // stays true after a clock reset
+	// settlement is nil until the reservation is settled.
+	settlement *Request
 }
 
-// main returns the position of a quota that has the reservation's own amounts.
-func (a *admission) main() int {
-	for i, q := range a.Quotas {
-		if q.Tier != 0 {
-			return i
-		}
-	}
-	return 0
+// part is a quota that was reserved, or that a settlement has added.
+type part struct {
+	Quota
+	at      time.Time
+	isAdded bool
+	held    int64
+	due     int64 // the amount of the settlement, before the tiers split it
+	paid    int64
+}
+
+// main returns a part that has the reservation's own amounts.
+func (a *admission) main() part {
+	i := slices.IndexFunc(a.parts, func(p part) bool { return hasTier(p.Quota) })
+	return a.parts[max(i, 0)]
+}
+
+// find returns the position of q in parts, or -1.
+func find(parts []part, q Quota) int {
+	return slices.IndexFunc(parts, func(p part) bool { return sameQuota(p.Quota, q) })
 }
 
 func lengthOf(q Quota) time.Duration {
@@ -106,9 +118,9 @@ func content(r Request) string {
 
 func (m *model) state(a *admission) string {
 	switch {
-	case a.settled != nil && slices.Max(a.settled) == 0:
+	case a.settlement != nil && !slices.ContainsFunc(a.parts, func(p part) bool { return p.due > 0 }):
 		return "canceled"
-	case a.settled != nil:
+	case a.settlement != nil:
 		return "settled"
 	case !a.expired:
 		return "open"
@@ -124,9 +136,9 @@ func (m *model) amounts(q Quota, at time.Time) (used, reserved int64, last *Quot
 		}
 	}
 	for _, a := range m.reservations {
-		for i, other := range a.Quotas {
-			if sameQuota(other, q) && m.state(a) == "open" && startOf(q, a.at).Equal(startOf(q, at)) {
-				reserved += a.held[i]
+		for _, p := range a.parts {
+			if sameQuota(p.Quota, q) && m.state(a) == "open" && startOf(q, p.at).Equal(startOf(q, at)) {
+				reserved += p.held
 			}
 		}
 	}
@@ -139,7 +151,8 @@ func (m *model) listed(q Quota) *Quota {
 	if !ok || last.at.Before(startOf(q, m.now.Add(-lengthOf(q)))) {
 		return nil
 	}
-	return &last.quota
+	_, _, stored := m.amounts(q, last.at) // a plan may have changed the limit
+	return stored
 }
 
 // record changes the current period, and keeps it for the given time after its end.
@@ -179,16 +192,20 @@ func (m *model) status(q Quota, at time.Time) string {
 	return fmt.Sprintf("%s %s %d+%d/%v", q.Name, startOf(q, at).Format("15:04"), used, reserved, q.Limit)
 }
 
-func (m *model) statuses(quotas []Quota, at time.Time) string {
-	var parts []string
-	for _, q := range quotas {
-		if _, _, last := m.amounts(q, at); last != nil {
-			parts = append(parts, m.status(*last, at))
-		} else {
-			parts = append(parts, q.Name+" 00:00 0+0/0") // it was deleted
-		}
+// storedStatus is like status, with the limit that the period has.
+func (m *model) storedStatus(q Quota, at time.Time) string {
+	if _, _, last := m.amounts(q, at); last != nil {
+		return m.status(*last, at)
 	}
-	return strings.Join(parts, ", ")
+	return q.Name + " 00:00 0+0/0" // it was deleted
+}
+
+func (m *model) statuses(quotas []Quota) string {
+	var all []string
+	for _, q := range quotas {
+		all = append(all, m.storedStatus(q, m.now))
+	}
+	return strings.Join(all, ", ")
 }
 
 const forever = 1000 * time.Hour
@@ -273,7 +290,7 @@ func (m *model) consume(r Request) (string, bool) {
 		m.record(q, shares[i], lengthOf(q))
 	}
 	m.bill(r.Events)
-	return fmt.Sprintln(shares) + m.statuses(r.Quotas, m.now), true
+	return fmt.Sprintln(shares) + m.statuses(r.Quotas), true
 }
 
 func (m *model) setUsage(r Request) (string, bool) {
@@ -283,13 +300,13 @@ func (m *model) setUsage(r Request) (string, bool) {
 	}
 	used, _, _ := m.amounts(*q, m.now)
 	m.record(*q, r.Quotas[0].Amount.Floor()-used, lengthOf(*q))
-	return "[0]\n" + m.statuses(r.Quotas, m.now), true
+	return "[0]\n" + m.statuses(r.Quotas), true
 }
 
 func (m *model) delete(r Request) (string, bool) {
 	q := r.Quotas[0]
 	for _, a := range m.reservations {
-		if m.state(a) == "open" && slices.ContainsFunc(a.Quotas, func(o Quota) bool { return sameQuota(o, q) }) {
+		if m.state(a) == "open" && find(a.parts, q) >= 0 {
 			return "reservation-open", false
 		}
 	}
@@ -305,22 +322,24 @@ func (m *model) delete(r Request) (string, bool) {
 }
 
 func (m *model) reservation(id string) string {
-	if a := m.reservations[id]; a != nil {
-		var settled int64
-		if a.settled != nil {
-			settled = a.settled[a.main()]
-		}
-		amounts := fmt.Sprintln(a.Quotas[a.main()].Amount, a.held, settled, a.paid)
-		return amounts + m.state(a) + " " + m.statuses(a.Quotas, a.at)
+	a := m.reservations[id]
+	if a == nil {
+		return "no-reservation"
 	}
-	return "no-reservation"
+	var held, paid []int64
+	var statuses []string
+	for _, p := range a.parts {
+		held, paid = append(held, p.held), append(paid, p.paid)
+		statuses = append(statuses, m.storedStatus(p.Quota, p.at))
+	}
+	return fmt.Sprintln(a.main().Amount, held, a.main().due, paid) + m.state(a) + " " + strings.Join(statuses, ", ")
 }
 
 func (m *model) reserve(r Request) string {
 	id := r.ReservationID
 	switch a := m.reservations[id]; {
 	case a == nil:
-	case content(a.Request) != content(r):
+	case a.request != content(r):
 		return "id-reused"
 	case m.state(a) == "open":
 		return m.reservation(id) + ", replayed"
@@ -332,60 +351,15 @@ func (m *model) reserve(r Request) string {
 	}
 	held := split(r.Quotas, m.unheld(r.Quotas))
 	m.see("a reservation is split", isSplit(r.Quotas, held))
-	for _, q := range r.Quotas {
-		m.record(q, 0, limit.MaxReservationTTL+limit.SettleTime)
-	}
 	ttl := time.Duration(r.TTLMs) * time.Millisecond
-	m.reservations[id] = &admission{
-		Request: r, at: m.now, expiry: m.now.Add(ttl + time.Second - 1).Truncate(time.Second),
-		held: held, paid: make([]int64, len(held)),
-	}
-	return m.reservation(id)
-}
-
-// settle requires that r lists the first quotas of the reservation in order, and has a default amount for the others.
-func (m *model) settle(r Request) string {
-	id := r.ReservationID
-	a := m.reservations[id]
-	if a == nil {
-		return m.withRejections(r.Events, "no-reservation")
-	}
-	var amounts []int64
+	expiry := m.now.Add(ttl + time.Second - 1).Truncate(time.Second)
+	a := &admission{request: content(r), version: m.version, expiry: expiry}
 	for i, q := range r.Quotas {
-		if a.Quotas[i].Tier != 0 {
-			return m.withRejections(r.Events, fmt.Sprint("invalid quotas/", i))
-		}
-		amounts = append(amounts, q.Amount.Floor())
+		m.record(q, 0, limit.MaxReservationTTL+limit.SettleTime)
+		q.HasOwnAmount = q.HasOwnAmount && m.version >= store.PlanVersion
+		a.parts = append(a.parts, part{Quota: q, at: m.now, held: held[i]})
 	}
-	unlisted := a.Quotas[len(r.Quotas):]
-	for _, q := range unlisted {
-		if q.Amount != unlisted[0].Amount && r.DefaultAmount.Floor() != 0 {
-			return m.withRejections(r.Events, "invalid amount")
-		}
-		amounts = append(amounts, r.DefaultAmount.Floor())
-	}
-	switch events := describeEvents(r.Events...); {
-	case a.settled == nil:
-	case !slices.Equal(a.settled, amounts):
-		return m.reservation(id) + ", reservation-closed"
-	case a.events != events:
-		m.see("a settlement has other events", true)
-		return "id-reused"
-	default:
-		m.see("a settlement with events is replayed", r.Events != nil)
-		return m.reservation(id) + ", replayed"
-	}
-	if failure := m.withRejections(r.Events, ""); failure != "" {
-		return failure
-	}
-	a.settled, a.paid, a.events = amounts, m.splitSettlement(a, amounts), describeEvents(r.Events...)
-	for i, q := range a.Quotas {
-		if _, _, last := m.amounts(q, a.at); last != nil {
-			m.changes = append(m.changes, change{quota: *last, at: a.at, used: a.paid[i]})
-		}
-	}
-	m.see("a settlement bills", r.Events != nil)
-	m.bill(r.Events)
+	m.reservations[id] = a
 	return m.reservation(id)
 }
 
@@ -409,7 +383,7 @@ func (m *model) listOpen() string {
 	var parts []string
 	for _, id := range slices.Sorted(maps.Keys(m.reservations)) {
 		if a := m.reservations[id]; m.state(a) == "open" {
-			parts = append(parts, fmt.Sprint(id, " ", a.Quotas[a.main()].Amount, " ", a.expiry.Format(time.TimeOnly)))
+			parts = append(parts, fmt.Sprint(id, " ", a.main().Amount, " ", a.expiry.Format(time.TimeOnly)))
 		}
 	}
 	return strings.Join(parts, ", ")
@@ -450,7 +424,7 @@ func (m *model) canDelete(q Quota) bool {
 }
 
 // randomRequest returns a request with one of the recent IDs. Except for the action, the limits and an
-// occasional other amount, TTL, tier or event, it depends only on that ID.
+// occasional other amount, TTL, tier, plan or event, it depends only on that ID.
 func (m *model) randomRequest(rng *rand.Rand, seed uint64, step int) Request {
 	n := max(step/2-rng.IntN(12), 0)
 	own := rand.New(rand.NewPCG(seed, uint64(n)+1))
@@ -473,17 +447,21 @@ func (m *model) randomRequest(rng *rand.Rand, seed uint64, step int) Request {
 		r.TTLMs = max(r.TTLMs-1, 1)
 	}
 	amount := func() quipu.Decimal { return quipu.Int(own.Int64N(4)*3 + rng.Int64N(30)/29) }
-	hasTiers, shared := own.IntN(2) == 0, amount()
+	hasTiers, estimate := own.IntN(2) == 0, amount()
+	if own.IntN(10) == 0 {
+		estimate = quipu.Int(1)
+	}
 	for _, i := range own.Perm(len(modelQuotas))[:1+own.IntN(4)] {
-		q := modelQuotas[i]
-		q.Limit = quipu.NewDecimal(rng.Int64N(q.Limit.Floor()), q.Limit.Fraction())
-		q.Amount = amount()
-		if hasTiers && own.IntN(6) > 0 {
-			q.Tier, q.Amount = 1+10*own.IntN(3)+rng.IntN(50)/49, shared
-			if used, _, _ := m.amounts(q, m.now); rng.IntN(4) > 0 { // a tier matters when it is nearly used up
-				q.Limit = quipu.Int(max(used+rng.Int64N(14)-2, 0))
-			}
+		q := modelQuotas[i].by(estimate.String())
+		switch {
+		case hasTiers && own.IntN(6) > 0:
+			q.Tier = 1 + 10*own.IntN(3) + rng.IntN(50)/49
+		case own.IntN(3) == 0:
+			q.Amount, q.HasOwnAmount = quipu.Int(1), true
+		case own.IntN(2) == 0:
+			q.Amount, q.HasOwnAmount = amount(), true
 		}
+		q.Limit = m.randomLimit(rng, q)
 		r.Quotas = append(r.Quotas, q)
 	}
 	switch r.Action {
@@ -491,14 +469,11 @@ func (m *model) randomRequest(rng *rand.Rand, seed uint64, step int) Request {
 		r.Events = randomEvents(r.Action, n, own, rng)
 	case Settle:
 		r.DefaultAmount = new(amount())
-		r.Quotas = r.Quotas[:own.IntN(len(r.Quotas)+1)]
-		if i := slices.IndexFunc(r.Quotas, hasTier); i >= 0 && own.IntN(10) > 0 {
-			r.Quotas = r.Quotas[:i]
-		}
-		for i := range r.Quotas {
-			r.Quotas[i].Amount, r.Quotas[i].Tier = amount(), 0
-		}
 		r.Events = randomEvents(r.Action, n, own, rng)
+		if rng.IntN(4) == 0 {
+			own = rng
+		}
+		m.randomSettlement(&r, own, rng)
 	case SetUsage, Delete:
 		r.Quotas = r.Quotas[:1]
 		r.Quotas[0].Tier = 0
@@ -509,13 +484,28 @@ func (m *model) randomRequest(rng *rand.Rand, seed uint64, step int) Request {
 	return r
 }
 
+// randomLimit returns a limit that is at most that of q.
+func (m *model) randomLimit(rng *rand.Rand, q Quota) quipu.Decimal {
+	if used, _, _ := m.amounts(q, m.now); hasTier(q) && rng.IntN(4) > 0 { // a tier matters when it is nearly used up
+		return quipu.Int(max(used+rng.Int64N(14)-2, 0))
+	}
+	return quipu.Int(rng.Int64N(q.Limit.Floor()))
+}
+
 // randomBatch sometimes deletes a quota just before its settlement. Otherwise another request would soon recreate it.
 func (m *model) randomBatch(rng *rand.Rand, seed uint64, step int) (requests []Request) {
 	for i := range 1 + rng.IntN(3) {
 		r := m.randomRequest(rng, seed, step)
-		if a := m.reservations[r.ReservationID]; r.Action == Settle && a != nil && rng.IntN(4) == 0 {
-			if q := a.Quotas[rng.IntN(len(a.Quotas))]; m.canDelete(q) {
-				requests = append(requests, keyed(Delete, fmt.Sprint("delete/", step, "/", i), q))
+		for r.Action == Settle && m.reservations[r.ReservationID] == nil && rng.IntN(3) > 0 {
+			r = m.randomRequest(rng, seed, step)
+		}
+		a := m.reservations[r.ReservationID]
+		if r.Action == Settle && a != nil && a.settlement != nil && rng.IntN(3) == 0 {
+			r = *a.settlement
+		}
+		if r.Action == Settle && a != nil && rng.IntN(3) == 0 {
+			if p := a.parts[rng.IntN(len(a.parts))]; m.canDelete(p.Quota) {
+				requests = append(requests, keyed(Delete, fmt.Sprint("delete/", step, "/", i), per(p.Step, p.Name, "0")))
 			}
 		}
 		requests = append(requests, r)
@@ -523,7 +513,9 @@ func (m *model) randomBatch(rng *rand.Rand, seed uint64, step int) (requests []R
 	return requests
 }
 
-func mayBeSentAgain(r store.Result) bool { return isDeferred(r) || r.Code == quipu.CodePrecondition }
+func mayBeSentAgain(r store.Result) bool {
+	return isDeferred(r) || r.Code == quipu.CodePrecondition || r.Code == quipu.CodeUpgradeUnfinished
+}
 
 // describe is like summarizeResult, but begins with a line that has the amounts.
 func describe(r Result) string {
@@ -543,10 +535,22 @@ func describe(r Result) string {
 	return summarizeResult(r)
 }
 
+func describeRequest(r Request) string {
+	type fields Quota // without the method String
+	text := fmt.Sprintf("%+v", r)
+	for _, q := range r.Quotas {
+		text += fmt.Sprintf("\n%+v", fields(q))
+	}
+	return text
+}
+
 // checkBatch compares the results of a batch with the model. FailBefore affects its first commit, and
 // LoseResult its last, so that the model knows which requests are applied.
 func (m *model) checkBatch(f *fixture, requests []Request, fault memstore.Fault) {
 	m.batches++
+	if fault == memstore.FailBefore && m.version < store.PlanVersion && slices.ContainsFunc(requests, isPlan) {
+		fault = memstore.NoFault // a plan fails without a commit
+	}
 	lost := 0
 	switch fault {
 	case memstore.FailBefore:
@@ -573,7 +577,7 @@ func (m *model) checkBatch(f *fixture, requests []Request, fault memstore.Fault)
 			m.see("the result of a request with events is lost", requests[i].Events != nil)
 			lost--
 		} else if !slices.Contains(strings.Split(want, or), got) {
-			f.t.Errorf("at %v: request %d of %+v: got %q, want %q", m.now, i, requests, got, want)
+			f.t.Errorf("at %v: request %d, %s: got %q, want %q", m.now, i, describeRequest(requests[i]), got, want)
 		}
 	}
 	if lost != 0 {
@@ -605,17 +609,24 @@ func FuzzModel(f *testing.F) {
 	})
 }
 
-// checkModel compares random batches, retries, faults, wrong guesses and clock changes with the model. In a synctest
-// bubble, the recorder's cache does not age, so it is often outdated.
+// checkModel compares random batches, retries, faults, wrong guesses and clock changes with the model. The seed selects
+// when the upgrade is finished. In a synctest bubble, the recorder's cache does not age, so it is often outdated.
 func checkModel(t *testing.T, seed uint64, seen map[string]bool) {
 	t.Log("seed", seed)
 	rng, f := rand.New(rand.NewPCG(seed, 0)), newFixture(t, "UTC", "2030-01-15T12:55:00Z")
 	m := &model{
-		now: f.now(), results: make(map[string]keyedResult), reservations: make(map[string]*admission),
-		latest: make(map[string]change), events: make(map[string]billedEvent), seen: seen,
+		now: f.now(), version: store.FirstVersion, results: make(map[string]keyedResult),
+		reservations: make(map[string]*admission), latest: make(map[string]change),
+		events: make(map[string]billedEvent), seen: seen,
 	}
+	f.store.SetVersion(m.version)
 	f.addTo("users", "1") // so that an item has the wrong kind
+	upgradeStep := []int{0, 0, modelSteps / 4, modelSteps / 2, modelSteps}[seed%5]
 	for step := 0; step < modelSteps && !t.Failed(); step++ {
+		if step == upgradeStep {
+			m.version = store.PlanVersion
+			f.store.SetVersion(m.version)
+		}
 		switch rng.IntN(20) {
 		case 0:
 			f.clockError = time.Duration(rng.IntN(7)-3) * 25 * time.Minute
@@ -635,6 +646,7 @@ func checkModel(t *testing.T, seed uint64, seen map[string]bool) {
 			reservation, err := f.Reservation(t.Context(), "t", id)
 			f.expect(describe(Result{Reservation: reservation, Err: err}), m.reservation(id))
 			f.expect(f.check(q), m.status(q, m.now))
+			m.checkAt(f, rng)
 		case 1:
 			f.expect(f.list(""), m.list())
 			f.expect(f.listOpen(), m.listOpen())

@@ -131,21 +131,23 @@ func (m *model) denyTiers(quotas []Quota) (wait time.Duration, denial string) {
 	return wait, strings.Join(named, or)
 }
 
-// splitSettlement returns what each quota of a reservation counts for the given amounts.
-func (m *model) splitSettlement(a *admission, amounts []int64) []int64 {
-	quotas, rooms := slices.Clone(a.Quotas), slices.Clone(a.held) // a deleted quota absorbs what it held
-	for i, q := range quotas {
-		quotas[i].Amount = quipu.Int(amounts[i])
-		used, _, last := m.amounts(q, a.at)
-		if last != nil {
-			rooms[i] = last.Limit.Floor() - used
+// splitSettlement returns what each part counts. Its limit and tier must be those that apply to the settlement.
+func (m *model) splitSettlement(parts []part) []int64 {
+	var quotas []Quota
+	var rooms []int64
+	for _, p := range parts {
+		room := p.held // a deleted quota absorbs what it held
+		if m.isDeleted(p) {
+			m.see("a deleted tier absorbs its share", hasTier(p.Quota) && p.held > 0 && p.due > 0)
 		}
-		for _, other := range quotas { // but another quota of its tier decides instead
-			if otherUsed, _, otherLast := m.amounts(other, a.at); last == nil && otherLast != nil && other.Tier == q.Tier {
-				rooms[i] = otherLast.Limit.Floor() - otherUsed
+		for _, other := range parts { // but another quota of its tier decides instead
+			if !m.isDeleted(other) && (other == p || m.isDeleted(p) && other.Tier == p.Tier) {
+				used, _, _ := m.amounts(other.Quota, other.at)
+				room = other.Limit.Floor() - used
 			}
 		}
-		m.see("a deleted tier absorbs its share", last == nil && hasTier(q) && a.held[i] > 0 && amounts[i] > 0)
+		p.Amount = quipu.Int(p.due)
+		quotas, rooms = append(quotas, p.Quota), append(rooms, room)
 	}
 	shares := split(quotas, rooms)
 	m.see("a settlement is split", isSplit(quotas, shares))

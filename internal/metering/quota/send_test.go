@@ -118,6 +118,48 @@ func TestDeferrals(t *testing.T) {
 	}
 }
 
+// TestBatchBeforeUpgrade checks that only the plans of a batch fail, and that the other requests stay in order although
+// some are sent twice.
+func TestBatchBeforeUpgrade(t *testing.T) {
+	q := per(metering.Total, "n", "1000")
+	reserve := func(id, amount string) Request {
+		return Request{Action: Reserve, ReservationID: id, TTLMs: 1000, Quotas: []Quota{q.by(amount)}}
+	}
+	settle := func(id, amount string, plan ...Quota) Request {
+		return Request{Action: Settle, ReservationID: id, DefaultAmount: new(dec(amount)), Quotas: plan}
+	}
+	consume := func(amount string) Request { return keyed(Consume, amount, q.by(amount)) }
+	current := q
+	current.HasLimit = true
+	steps := []struct {
+		request Request
+		want    string
+	}{
+		{settle("r", "500", current), "upgrade-unfinished"},
+		{consume("1"), "n 00:00 1+0/1000"},
+		{reserve("r", "5"), "open n 00:00 1+5/1000"},
+		{consume("2"), "n 00:00 3+5/1000"},
+		{settle("r", "500", current), "upgrade-unfinished"},
+		{settle("r", "10"), "settled n 00:00 13+0/1000"},
+		{reserve("s", "7"), "open n 00:00 13+7/1000"},
+		{settle("s", "500", current), "upgrade-unfinished"},
+		{consume("100"), "n 00:00 113+7/1000"},
+	}
+	for first := range steps { // the batch starts with each kind of request
+		f := newFixture(t, "UTC", noon)
+		f.store.SetVersion(store.FirstVersion)
+		var requests []Request
+		for _, step := range steps {
+			requests = append(requests, step.request)
+		}
+		for i, got := range append(f.batch(requests[:first]), f.batch(requests[first:])...) {
+			f.expect(got, steps[i].want)
+		}
+		f.store.SetVersion(store.PlanVersion)
+		f.expect(f.do(settle("s", "500", current)), "settled n 00:00 613+0/1000")
+	}
+}
+
 // usages sends a batch, and returns for each request the usage of its first quota, or its error.
 func (f *fixture) usages(requests []Request) (all []string) {
 	for _, r := range f.Do(f.t.Context(), "t", requests...) {

@@ -10,6 +10,7 @@ import (
 	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/ledger/model"
 	"github.com/quipudb/quipu/internal/limit"
+	"github.com/quipudb/quipu/internal/quotarules"
 	"github.com/quipudb/quipu/internal/store"
 )
 
@@ -131,11 +132,37 @@ func (s *Store) Rewind(d time.Duration) {
 	s.model.Rewind(s.now(), s.rewindMs)
 }
 
+// SetVersion changes the ledger version, which is the latest at first.
+func (s *Store) SetVersion(version uint64) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.model.Version = version
+}
+
 // Resident implements store.Store.
-func (s *Store) Resident([]store.Op, []uint64, []uint32) bool { return true }
+func (s *Store) Resident(ops []store.Op, _ []uint64, _ []uint32) bool {
+	return s.checkVersion(ops) == nil
+}
 
 // Load implements store.Store.
-func (s *Store) Load(context.Context, []store.Op) error { return nil }
+func (s *Store) Load(_ context.Context, ops []store.Op) error { return s.checkVersion(ops) }
+
+// checkVersion is like ledger.VersionGate, which would link Pebble into every test.
+func (s *Store) checkVersion(ops []store.Op) error {
+	s.mu.Lock()
+	version := s.model.Version
+	s.mu.Unlock()
+	if version == store.LatestVersion {
+		return nil // without allocating
+	}
+	supports := func(op *store.Op) bool { return op.Kind != store.OpQuota || quotarules.RequiredVersion(op) <= version }
+	for i := range ops {
+		if !supports(&ops[i]) {
+			return store.VersionError{Supports: supports}
+		}
+	}
+	return nil
+}
 
 // TryRead implements store.Store.
 func (s *Store) TryRead(ops []store.Op, results []store.Result) bool {

@@ -1,0 +1,260 @@
+package quota
+
+import (
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/quipudb/quipu/clients/go/quipu"
+	"github.com/quipudb/quipu/internal/metering"
+	"github.com/quipudb/quipu/internal/store"
+)
+
+// This file checks the reads and listings of the period that contains a given time.
+
+const invalidAt = "invalid at"
+
+// listAt returns all periods of a step that contain at, which it reads in small pages.
+func (f *fixture) listAt(step metering.Step, at time.Time) (all []Status, err error) {
+	for req := (store.ListRequest{Tenant: "t", Limit: 2}); ; {
+		quotas, next, err := f.List(f.t.Context(), req, Filter{Step: step, At: at})
+		if err != nil {
+			return nil, err
+		}
+		all, req.After = append(all, quotas...), next
+		if next == "" {
+			return all, nil
+		}
+	}
+}
+
+// checkAt compares a read and a listing with the model. After a clock reset, they may fail instead.
+func (m *model) checkAt(f *fixture, rng *rand.Rand) {
+	q := modelQuotas[rng.IntN(len(modelQuotas))]
+	if q.Step == metering.Total {
+		return
+	}
+	length := lengthOf(q)
+	at := m.now.Add(length * time.Duration(rng.IntN(36)-25) / 10)
+	wasReset := m.jumpedTo.After(at.Add(-2 * length))
+
+	got, want := f.checkAt(q, at), m.status(q, at)
+	if _, _, last := m.amounts(q, at); last != nil {
+		want = m.status(*last, at)
+	}
+	if age := startOf(q, m.now).Sub(startOf(q, at)); age != 0 && age != length && !wasReset {
+		want = invalidAt
+	}
+	if got != invalidAt || !wasReset {
+		f.expect(got, want)
+	}
+
+	var used []string
+	for _, other := range modelQuotas {
+		if _, _, last := m.amounts(other, at); other.Step == q.Step && last != nil {
+			used = append(used, m.status(*last, at))
+		}
+	}
+	listed, err := f.listAt(q.Step, at)
+	got, want = summarize(listed, false, err), strings.Join(used, ", ")
+	m.see("a previous period is listed", listed != nil && at.Before(startOf(q, m.now)))
+	if age := m.now.Sub(at); got != invalidAt || age >= 0 && age < length && !wasReset {
+		f.expect(got, want)
+	}
+}
+
+func (f *fixture) checkAt(q Quota, at time.Time) string {
+	status, err := f.CheckAt(f.t.Context(), "t", q, at)
+	if err != nil {
+		return summarize(nil, false, err)
+	}
+	return summarize([]Status{status}, false, nil)
+}
+
+// calendarModel remembers each period as the last write has reported it, and compares reads with that. Unlike model, it
+// therefore works in any time zone and with start dates.
+type calendarModel struct {
+	*fixture
+	rng      *rand.Rand
+	shortest time.Duration // of a step
+	quotas   []Quota       // with their current start dates
+	periods  []usedPeriod
+	latest   time.Time // that the clock has shown
+
+	changesStartDates bool
+}
+
+type usedPeriod struct {
+	Status
+	startDate time.Time
+	nextEnd   time.Time // from then on, the period may be forgotten
+}
+
+func describePeriod(s Status) string {
+	return fmt.Sprintf("%s from %v to %v: %v/%v", s.Name, s.Period, s.ResetAt, s.Used, s.Limit)
+}
+
+func contains(s Status, at time.Time) bool { return !at.Before(s.Period) && at.Before(s.ResetAt) }
+
+func (m *calendarModel) consume(q Quota) {
+	q.Limit, q.Amount = quipu.Int(1000+m.rng.Int64N(1000)), quipu.Int(1)
+	result := m.Do(m.t.Context(), "t", Request{Action: Consume, Quotas: []Quota{q}})[0]
+	if result.Err != nil {
+		m.t.Fatal(result.Err)
+	}
+	s := result.Quotas[0].QuotaStatus
+	i := slices.IndexFunc(m.periods, func(p usedPeriod) bool { return p.Name == s.Name && p.ResetAt.Equal(s.ResetAt) })
+	if i >= 0 && s.Used != quipu.Int(1) {
+		m.periods[i].Status = s
+		return
+	}
+	if i >= 0 { // it was forgotten before a clock reset
+		m.periods = slices.Delete(m.periods, i, i+1)
+	}
+	_, nextEnd := q.periodAt(s.ResetAt, s.ResetAt.Location())
+	m.periods = append(m.periods, usedPeriod{s, q.StartDate, nextEnd})
+}
+
+// checkPeriod checks a status that a read of q has returned for at. It is the zero value if a listing omits q.
+func (m *calendarModel) checkPeriod(q Quota, at time.Time, got Status) {
+	isListing := q.Limit.Sign() == 0
+	var want []string
+	mayBeUnused := true
+	for _, p := range m.periods {
+		if p.Name != q.Name || !contains(p.Status, at) {
+			continue
+		}
+		want = append(want, describePeriod(p.Status))
+		// Nothing is left of a period that has expired. That is harmless, unless the clock is then set back, or a read has
+		// a start date by which the period would still be the previous one.
+		isLostInJump := m.now().Before(m.latest) && !m.latest.Before(p.nextEnd)
+		hasOtherCalendar := !isListing && q.StartDate != p.startDate && !m.now().Before(p.nextEnd)
+		mayBeUnused = mayBeUnused && (isLostInJump || hasOtherCalendar)
+	}
+	isUnused := got == Status{} || !isListing && got.Used.Sign() == 0 && got.Limit == q.Limit && contains(got, at)
+	if !slices.Contains(want, describePeriod(got)) && !(isUnused && mayBeUnused) {
+		m.t.Errorf("at %v: %v for %v (listing: %t): got %s, want one of %q",
+			m.now(), q, at, isListing, describePeriod(got), want)
+	}
+	if isFinal := m.now().Sub(got.ResetAt) >= 25*time.Hour; got != (Status{}) && got.Final != isFinal {
+		m.t.Errorf("at %v: %s: got final=%t, want %t", m.now(), describePeriod(got), got.Final, isFinal)
+	}
+}
+
+// isAnswered reports whether a read has succeeded. It fails the test if that was required.
+func (m *calendarModel) isAnswered(err error, at time.Time, isRequired bool) bool {
+	wasReset := m.now().Before(m.latest)
+	if err != nil && (!errors.Is(err, quipu.ErrInvalid) || isRequired && !wasReset) {
+		m.t.Errorf("at %v: for %v: %v", m.now(), at, err)
+	}
+	return err == nil
+}
+
+func (m *calendarModel) current(q Quota) Status {
+	s, err := m.Check(m.t.Context(), "t", q)
+	if err != nil {
+		m.t.Fatal(err)
+	}
+	return s
+}
+
+// checkReads reads around the boundaries of the current period of q, and of the times that a listing accepts.
+func (m *calendarModel) checkReads(q Quota) {
+	q.Limit = quipu.Int(7)
+	current, now := m.current(q), m.now()
+	lastSecond := current.Period.Add(-time.Second)
+	for _, at := range []time.Time{
+		now, lastSecond, current.ResetAt, now.Add(time.Second - m.shortest), now.Add(m.between(-3*m.shortest, m.shortest)),
+	} {
+		got, err := m.CheckAt(m.t.Context(), "t", q, at)
+		if m.isAnswered(err, at, at.Equal(now) || at.Equal(lastSecond) && !m.changesStartDates) {
+			m.checkPeriod(q, at, got)
+		}
+		listed, err := m.listAt(q.Step, at)
+		if !m.isAnswered(err, at, !at.After(now) && now.Sub(at) < m.shortest/2) {
+			continue
+		}
+		for _, other := range m.quotas {
+			var got Status
+			if i := slices.IndexFunc(listed, func(s Status) bool { return s.Name == other.Name }); i >= 0 {
+				got = listed[i]
+			}
+			m.checkPeriod(other, at, got)
+		}
+	}
+}
+
+func (m *calendarModel) between(least, most time.Duration) time.Duration {
+	return (least + time.Duration(m.rng.Int64N(int64(most-least)))).Truncate(time.Second)
+}
+
+// checkCalendar starts a few periods before the clocks of a time zone change. The seed selects the zone and the step,
+// whether start dates change, and whether log time is set back.
+func checkCalendar(t *testing.T, seed uint64) {
+	const day = 24 * time.Hour
+	zones := []string{"America/New_York", "America/Santiago", "Australia/Lord_Howe", "Europe/London", "Asia/Kathmandu"}
+	steps := []metering.Step{metering.Hour, metering.Day, metering.Week, metering.Month, metering.Year}
+	lengths := []time.Duration{time.Hour, day, 7 * day, 28 * day, 365 * day}
+	rng := rand.New(rand.NewPCG(seed, 0))
+	zone, step, shortest := zones[seed/5%5], steps[seed%5], lengths[seed%5]
+	setsClockBack := rng.IntN(3) == 0
+	loc, err := metering.LoadZone(zone)
+	if err != nil {
+		t.Fatal(err)
+	}
+	change := parseTime(noon).AddDate(0, rng.IntN(12), 0).In(loc)
+	if _, end := change.ZoneBounds(); end.Year() < 2032 && !end.IsZero() {
+		change = end
+	}
+	m := &calendarModel{
+		fixture: newFixture(t, zone, change.Add(-3*shortest).Format(time.RFC3339)),
+		rng:     rng, shortest: shortest, changesStartDates: rng.IntN(2) == 0,
+	}
+	randomStartDate := func() time.Time {
+		if step < metering.Week || rng.IntN(4) == 0 {
+			return time.Time{}
+		}
+		return parseTime("2028-01-01T00:00:00Z").AddDate(0, 0, rng.IntN(62))
+	}
+	for _, name := range []string{"a", "b", "c"} {
+		m.quotas = append(m.quotas, Quota{Name: name, Step: step, StartDate: randomStartDate()})
+	}
+	m.consume(m.quotas[0]) // fixes the time zone
+	for i := 0; i < 80 && !t.Failed(); i++ {
+		q := &m.quotas[rng.IntN(len(m.quotas))]
+		switch n := rng.IntN(20); {
+		case n < 10:
+			m.consume(*q)
+		case n < 13:
+			m.advance(m.between(0, shortest))
+		case n < 16:
+			m.advance(m.current(*q).ResetAt.Sub(m.now()) + m.between(0, min(shortest/2, time.Hour)))
+		case n < 19 && m.changesStartDates:
+			q.StartDate = randomStartDate()
+		case n == 19 && setsClockBack:
+			m.consume(*q) // so that log time has reached the clock
+			m.rewind(m.between(0, 3*shortest))
+		}
+		m.latest = later(m.latest, m.now())
+		m.checkReads(*q)
+	}
+	if t.Failed() {
+		t.Log("seed", seed, zone, step)
+	}
+}
+
+// TestPeriodReads checks that a read is right or fails, and that a listing omits no period that was used.
+func TestPeriodReads(t *testing.T) {
+	for seed := range uint64(50) {
+		checkCalendar(t, seed)
+	}
+}
+
+func FuzzPeriodReads(f *testing.F) {
+	f.Add(uint64(0))
+	f.Fuzz(checkCalendar)
+}
