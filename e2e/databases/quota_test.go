@@ -9,6 +9,7 @@ import (
 	"net/http"
 	"path/filepath"
 	"slices"
+	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -17,6 +18,7 @@ import (
 	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/clients/go/transport"
 	"github.com/quipudb/quipu/e2e"
+	"github.com/quipudb/quipu/internal/limit"
 )
 
 // TestQuotaWithNodeKill keeps two quotas nearly exhausted through three nodes, and kills the node
@@ -318,6 +320,64 @@ func newQuotaClient(t *testing.T, nodes ...*e2e.Server) *quipuclient.Client {
 	}
 	t.Cleanup(c.CloseIdle)
 	return c
+}
+
+// TestLargestQuotaReads lists a full page of quotas with the longest names and open reservations, and reads a
+// reservation with the most quotas.
+func TestLargestQuotaReads(t *testing.T) {
+	t.Run("raft", func(t *testing.T) { testLargestQuotaReads(t, e2e.StartLoopbackCluster(t, 1).Nodes) })
+	e2e.OnTableStores(t, func(t *testing.T, db e2e.Database) {
+		c := db.StartCluster(t, 2, 1) // one node reads through the other
+		c.WaitForOwners(c.Nodes...)
+		testLargestQuotaReads(t, c.Nodes)
+	})
+}
+
+func testLargestQuotaReads(t *testing.T, nodes []*e2e.Server) {
+	// The period started half a year ago, so it does not end during the test.
+	startDate := time.Now().AddDate(0, -6, 0).Format(time.DateOnly)
+	quotas := func(group int) string {
+		var all []string
+		for i := range limit.QuotasPerRequest {
+			all = append(all, fmt.Sprintf(`{"name":"%0*d","step":"year","limit":9,"startDate":%q}`,
+				limit.QuotaNameBytes, group*limit.QuotasPerRequest+i, startDate))
+		}
+		return `"quotas":[` + strings.Join(all, ",") + "]"
+	}
+	const tenant = "/v1/tenants/default"
+	send := func(method, path, body string) {
+		req, err := http.NewRequest(method, "http://"+nodes[0].HTTPAddr+tenant+path, strings.NewReader(body))
+		if err == nil {
+			err = nodes[0].Do(req, nil)
+		}
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	for group := range limit.ListPage / limit.QuotasPerRequest {
+		send("PUT", fmt.Sprint("/reservations/", group), `{"ttlMs":3600000,`+quotas(group)+"}")
+	}
+	send("PUT", "/reservations/largest", "{"+quotas(0)+"}")
+	send("POST", "/reservations/largest/settle", `{"amount":2,`+quotas(1)+"}")
+
+	listing := fmt.Sprint("/quotas?step=year&limit=", limit.ListPage, "&at=", time.Now().UTC().Format(time.RFC3339))
+	for _, n := range nodes {
+		for path, want := range map[string]int{"/reservations/largest": limit.QuotasPerReservation, listing: limit.ListPage} {
+			var got struct{ Quotas []quipu.QuotaStatus }
+			if err := n.Call("GET", tenant+path, &got); err != nil || len(got.Quotas) != want {
+				t.Fatalf("%s: got %d quotas and the error %v, want %d", path, len(got.Quotas), err, want)
+			}
+			for i, q := range got.Quotas {
+				var used int64
+				if i < limit.QuotasPerReservation {
+					used = 2
+				}
+				if q.Used != quipu.Int(used) || q.Reserved != quipu.Int(1) {
+					t.Fatalf("%s: got %+v, want %d used and 1 reserved", path, q, used)
+				}
+			}
+		}
+	}
 }
 
 // TestQuotasSurviveRestore checks that a retried consume returns its original result after a restart

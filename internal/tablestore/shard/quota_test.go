@@ -91,6 +91,8 @@ type quotaCommit struct {
 	// The state before the request.
 	reservations       int
 	rollover, isReplay bool
+	// hasPlan makes a settlement add the most quotas. They have as many holds as the reserved ones.
+	hasPlan bool
 
 	tenantBytes, nameBytes int
 }
@@ -98,9 +100,13 @@ type quotaCommit struct {
 // fullHolds reservations expire in each second of one minute, and in each other minute of an hour.
 const fullHolds = 60 + 59
 
+// The reservations from this number on are for the quotas that a plan adds.
+const otherReservations = 2 * fullHolds
+
 // holdTTL returns the TTL of a reservation, such that fullHolds of them share no hold.
 func holdTTL(reservation int) time.Duration {
-	early := time.Duration(reservation%fullHolds) * time.Second
+	reservation %= fullHolds
+	early := time.Duration(reservation) * time.Second
 	if early >= time.Minute {
 		early = time.Duration(reservation-59) * time.Minute
 	}
@@ -114,12 +120,17 @@ var longAmount = quipu.NewDecimal(math.MaxInt64/256, quipu.FractionScale-1)
 // so that each has the whole amount as its share.
 func (c quotaCommit) op(action quotarules.Action, tenant, reservation, room int) store.Op {
 	req := quotarules.Request{
-		Action: action, Zone: "UTC", IsDefaultZone: true, DefaultAmount: &longAmount, EventsHash: math.MaxInt64,
+		Version: store.LatestVersion, Action: action, Zone: "UTC", IsDefaultZone: true,
+		DefaultAmount: &longAmount, EventsHash: math.MaxInt64,
 	}
-	for i := 0; i < limit.QuotasPerRequest && action != quotarules.Settle; i++ {
+	isPlan, firstKey := action == quotarules.Settle && c.hasPlan, 0
+	if isPlan || reservation >= otherReservations {
+		firstKey = limit.QuotasPerRequest
+	}
+	for i := 0; i < limit.QuotasPerRequest && (action != quotarules.Settle || isPlan); i++ {
 		req.Quotas = append(req.Quotas, quotarules.Quota{
-			Key: padded(i, c.nameBytes), Amount: longAmount, Limit: quipu.Int(math.MaxInt64), Tier: limit.MaxTier,
-			Bounds: storetest.PeriodAt(time.Now().UnixMilli(), time.Minute),
+			Key: padded(firstKey+i, c.nameBytes), Amount: longAmount, Limit: quipu.Int(math.MaxInt64), Tier: limit.MaxTier,
+			Bounds: storetest.PeriodAt(time.Now().UnixMilli(), time.Minute), HasLimit: isPlan,
 		})
 	}
 	var id store.RequestID
@@ -142,6 +153,9 @@ func (c quotaCommit) prepare(f *fixture, o *owner, n, room int) (ops []store.Op)
 	for tenant := range n {
 		for i := range c.reservations {
 			setup = append(setup, c.op(quotarules.Reserve, tenant, i, ampleRoom))
+			if c.hasPlan {
+				setup = append(setup, c.op(quotarules.Reserve, tenant, otherReservations+i, ampleRoom))
+			}
 		}
 		if c.isReplay {
 			setup = append(setup, c.op(c.action, tenant, 0, ampleRoom))
@@ -216,6 +230,8 @@ func TestLargestCommitOfQuotas(t *testing.T) {
 		"full rollover": {action: quotarules.Consume, reservations: fullHolds, rollover: true},
 		"full reserve":  {action: quotarules.Reserve, reservations: fullHolds},
 		"full settle":   {action: quotarules.Settle, reservations: fullHolds},
+		"plan":          {action: quotarules.Settle, reservations: 1, hasPlan: true},
+		"full plan":     {action: quotarules.Settle, reservations: fullHolds, hasPlan: true, rollover: true},
 		"replay":        {action: quotarules.Consume, isReplay: true},
 		"damaged":       {action: quotarules.Settle, reservations: 1, want: quotarules.Damaged},
 		"deferred":      {action: quotarules.Settle, reservations: 1, want: quotarules.NeedsRoom},
@@ -256,6 +272,8 @@ type eventCommit struct {
 	items bool
 	// erased gives each event a subject that was erased. Otherwise each event of a request is in another month.
 	erased bool
+	// hasPlan makes each settlement list other quotas than it has reserved.
+	hasPlan bool
 }
 
 func (c eventCommit) name(n, maxBytes int) string {
@@ -274,10 +292,14 @@ func (c eventCommit) request(action quota.Action, n int) quota.Request {
 		Action: action, ID: store.RequestID{Key: padded(n, 36)}, ReservationID: c.name(n, quipu.MaxNameBytes),
 		TTLMs: holdTTL(n).Milliseconds(), DefaultAmount: &longAmount,
 	}
-	for i := 0; i < limit.QuotasPerRequest && (c.long || i == 0) && action != quota.Settle; i++ {
+	isPlan, firstName := action == quota.Settle && c.hasPlan, 0
+	if isPlan {
+		firstName = limit.QuotasPerRequest
+	}
+	for i := 0; i < limit.QuotasPerRequest && (c.long || i == 0) && (action != quota.Settle || isPlan); i++ {
 		req.Quotas = append(req.Quotas, quota.Quota{
-			Name: c.name(i, limit.QuotaNameBytes), Step: metering.Minute, Tier: limit.MaxTier,
-			Limit: quipu.Int(math.MaxInt64), Amount: longAmount,
+			Name: c.name(firstName+i, limit.QuotaNameBytes), Step: metering.Minute, Tier: limit.MaxTier,
+			Limit: quipu.Int(math.MaxInt64), Amount: longAmount, HasLimit: isPlan,
 		})
 	}
 	for i := 0; i < limit.EventsPerQuotaRequest && action != quota.Reserve; i++ {
@@ -333,6 +355,12 @@ func (c eventCommit) check(f *fixture, action quota.Action, n int) {
 	send(quota.Reserve, fullHolds)
 	time.Sleep(time.Minute + time.Second) // a consume must also move the previous period
 	send(action, n)
+	if c.hasPlan {
+		r, err := service.Reservation(f.Context(), tenant, c.name(0, quipu.MaxNameBytes))
+		if err != nil || len(r.Quotas) != limit.QuotasPerReservation {
+			f.Errorf("got the reservation %+v and the error %v, want %d quotas", r, err, limit.QuotasPerReservation)
+		}
+	}
 }
 
 // A request and its events are one atomic group, so the largest of them must fit in one batch, and in its record.
@@ -343,12 +371,16 @@ func TestLargestCommitOfQuotasWithEvents(t *testing.T) {
 		"long values":     {long: true},
 		"long items":      {long: true, items: true},
 		"erased subjects": {long: true, items: true, erased: true},
+		"plans":           {long: true, items: true, hasPlan: true},
 	} {
 		fullBatch := limit.QuotaBatchRequests
 		if testing.Short() && c.long {
 			fullBatch = 3
 		}
 		for actionName, action := range map[string]quota.Action{"consume": quota.Consume, "settle": quota.Settle} {
+			if c.hasPlan && action != quota.Settle {
+				continue
+			}
 			for _, n := range []int{1, fullBatch} {
 				t.Run(fmt.Sprint(name, "/", actionName, "/", n), func(t *testing.T) {
 					run(t, func(f *fixture) { c.check(f, action, n) })

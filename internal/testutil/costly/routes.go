@@ -92,6 +92,19 @@ func consumeBatch() []byte {
 	}))
 }
 
+// plan returns the body of a settlement that adds the most quotas to the reservation with the given number.
+func plan(reservation int) string {
+	return withEvents(`{"amount":1,`+quotas(reservation + 1)[1:], limit.QuotaBatchRequests+1+reservation)
+}
+
+// planBatch returns the most settlements with a plan.
+func planBatch() []byte {
+	return padBody(list(`{"requests":[`, "]}", limit.QuotaBatchRequests, func(i int) string {
+		const first = 2 // the earlier reservations have cases of their own
+		return fmt.Sprintf(`{"id":%q,"settle":%s}`, reservationID(first+i), plan(first+i))
+	}))
+}
+
 // quotaBatch returns the most reservations, each for other quotas.
 func quotaBatch() []byte {
 	return padBody(list(`{"requests":[`, "]}", limit.QuotaBatchRequests, func(i int) string {
@@ -99,7 +112,9 @@ func quotaBatch() []byte {
 	}))
 }
 
-func reservationPath(i int) string { return tenantPath + "/reservations/" + pad("", i, 400) }
+func reservationID(i int) string { return pad("", i, 400) }
+
+func reservationPath(i int) string { return tenantPath + "/reservations/" + reservationID(i) }
 
 // exportJSON returns an OTLP request with the given resource attributes and number of series.
 func exportJSON(attributes string, series int) []byte {
@@ -186,14 +201,16 @@ func routeCases() []Case {
 		write("setTimeZone", "PUT", tenantPath+"/time-zone", `{"timeZone":"UTC"}`),
 		{Operation: "consume", Encode: consume},
 		write("reserve", "PUT", reservationPath(listed), quotas(0)),
-		write("settle", "POST", reservationPath(0)+"/settle", withEvents(`{"amount":1}`, limit.QuotaBatchRequests+1)),
+		write("settle", "POST", reservationPath(0)+"/settle", plan(0)),
 		get("getReservation", reservationPath(1)),
 		route("quotaBatch", "POST", tenantPath+"/quota-batch", http.StatusOK, quotaBatch).variant("reservations"),
 		route("quotaBatch", "POST", tenantPath+"/quota-batch", http.StatusOK, consumeBatch).variant("events"),
+		route("quotaBatch", "POST", tenantPath+"/quota-batch", http.StatusOK, planBatch).variant("plans"),
 		write("setQuotaUsage", "PUT", tenantPath+"/quotas/"+pad("", 0, limit.QuotaNameBytes)+"?step=month", `{"used":1}`),
 		write("deleteQuota", "DELETE", tenantPath+"/quotas/"+pad("", 0, limit.QuotaNameBytes)+"?step=minute", "{}"),
 		get("checkQuota", tenantPath+"/quotas/"+pad("", 0, limit.QuotaNameBytes)+"?step=month&limit=1e15"),
 		get("listQuotas", tenantPath+"/quotas"+page), get("listReservations", tenantPath+"/reservations"+page),
+		get("listQuotas", tenantPath+"/quotas"+page+"&step=month&at="+time.Now().UTC().Format(time.RFC3339)).variant("at"),
 		get("scrapeQuotas", tenantPath+"/metrics/quotas"),
 		get("scrapeTenant", tenantPath+"/metrics?max_idle=1h"), export("", limit.BatchOps, http.StatusOK),
 		{Operation: "exportMetricsGRPC", Encode: exportGRPC}, get("listServices", tenantPath+"/services"+page),
