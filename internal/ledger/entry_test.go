@@ -9,13 +9,16 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/ledger/model"
 	"github.com/quipudb/quipu/internal/ledger/pebblekv"
 	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/naming"
+	"github.com/quipudb/quipu/internal/quotarules"
 	"github.com/quipudb/quipu/internal/store"
+	"github.com/quipudb/quipu/internal/testutil/storetest"
 )
 
 // largestOp has every option, with the longest encoding of each.
@@ -92,6 +95,13 @@ func seedEntries(f *testing.F) {
 		f.Add(AppendEntry(nil, &Entry{Type: EntryBatch, Batch: batchOf(o, o)}))
 	}
 	f.Add(AppendEntry(nil, &Entry{Type: EntryBatch, Batch: batchOf(packedOp("x", "value"), packedOp("x", "v"))}))
+	plan := storetest.QuotaRequest(quotarules.Reserve, 1, storetest.PeriodAt(testStartTime, time.Hour), "a")
+	plan.Version = store.PlanVersion
+	reserve := plan.Op(quipu.DefaultTenant, storetest.QuotaRoom)
+	plan.Action, plan.DefaultAmount = quotarules.Settle, &largest
+	plan.Quotas[0].Key, plan.Quotas[0].HasLimit = "b", true
+	settle := plan.Op(quipu.DefaultTenant, storetest.QuotaRoom)
+	f.Add(AppendEntry(nil, &Entry{Type: EntryBatch, Timestamp: testStartTime, Batch: batchOf(reserve, settle)}))
 	calls := batchOf(callOp("input", "x"),
 		effectsOp(quipu.CodeOK, op(store.OpAdd, "x", 1), itemOp(store.OpAddItem, "s", "i")))
 	f.Add(AppendEntry(nil, &Entry{Type: EntryBatch, Batch: calls, Evaluated: Position{4, 1, 7}}))
@@ -130,37 +140,45 @@ func FuzzDecodeEntry(f *testing.F) {
 func FuzzApplyEntry(f *testing.F) {
 	seedEntries(f)
 	f.Fuzz(func(t *testing.T, data []byte) {
-		var e Entry
-		if DecodeEntry(data, &e) != nil {
-			return
-		}
-		tl := newTestLedger(t, pebblekv.Options{})
-		tl.exec(op(store.OpGet, "x", 0))
-		e.Index, e.Term = 4, 1 // after newTestLedger's two log entries and the batch above
-		e.Incarnation, e.Sequence, e.Evaluated = testIncarnation, 2, Position{}
-		if _, err := tl.Apply(&e); errors.Is(err, store.ErrIncompatible) {
-			return // the entry requires a newer release
-		} else if err != nil {
-			t.Fatal(err)
-		}
-		// The model is too slow for large batches, and has no effects records.
-		hasCall := func(r store.Record) bool { return isCall(&r.Op) }
-		if e.Type == EntryBatch && e.Batch.Ops < 1e6 && !slices.ContainsFunc(e.Batch.Records, hasCall) {
-			got := append([]store.RecordResult(nil), e.Batch.Results...)
-			reference := model.New(model.Settings{RetentionMs: testRetentionMs, MaxClockSkewMs: 5_000})
-			reference.Begin(testStartTime, "n", e.Incarnation)
-			reference.Apply(testStartTime, e.Incarnation, 1, batchOf(op(store.OpGet, "x", 0)))
-			reference.Apply(e.Timestamp, e.Incarnation, 2, e.Batch)
-			for i := range got {
-				if !reflect.DeepEqual(got[i], e.Batch.Results[i]) {
-					t.Fatalf("record %d %s\n got %+v\nwant %+v", i, formatRecord(e.Batch, i), got[i], e.Batch.Results[i])
-				}
-			}
-		}
-		if _, _, err := tl.Checkpoint(t.Context()); err != nil {
-			t.Fatal(err)
+		for version := uint64(store.FirstVersion); version <= store.LatestVersion; version++ {
+			checkApplyEntry(t, data, version)
 		}
 	})
+}
+
+func checkApplyEntry(t *testing.T, data []byte, version uint64) {
+	var e Entry
+	if DecodeEntry(data, &e) != nil {
+		return
+	}
+	tl := newTestLedger(t, pebblekv.Options{})
+	tl.apply(&Entry{Type: EntryVersion, Version: version})
+	tl.exec(op(store.OpGet, "x", 0))
+	e.Index, e.Term = 5, 1 // after newTestLedger's two log entries and the two above
+	e.Incarnation, e.Sequence, e.Evaluated = testIncarnation, 2, Position{}
+	if _, err := tl.Apply(&e); errors.Is(err, store.ErrIncompatible) {
+		return // the entry requires a newer release
+	} else if err != nil {
+		t.Fatal(err)
+	}
+	// The model is too slow for large batches, and has no effects records.
+	hasCall := func(r store.Record) bool { return isCall(&r.Op) }
+	if e.Type == EntryBatch && e.Batch.Ops < 1e6 && !slices.ContainsFunc(e.Batch.Records, hasCall) {
+		got := append([]store.RecordResult(nil), e.Batch.Results...)
+		reference := model.New(model.Settings{RetentionMs: testRetentionMs, MaxClockSkewMs: 5_000})
+		reference.Version = version
+		reference.Begin(testStartTime, "n", e.Incarnation)
+		reference.Apply(testStartTime, e.Incarnation, 1, batchOf(op(store.OpGet, "x", 0)))
+		reference.Apply(e.Timestamp, e.Incarnation, 2, e.Batch)
+		for i := range got {
+			if !reflect.DeepEqual(got[i], e.Batch.Results[i]) {
+				t.Fatalf("record %d %s\n got %+v\nwant %+v", i, formatRecord(e.Batch, i), got[i], e.Batch.Results[i])
+			}
+		}
+	}
+	if _, _, err := tl.Checkpoint(t.Context()); err != nil {
+		t.Fatal(err)
+	}
 }
 
 // TestDecodeRejectsInvalidEntries checks that DecodeEntry rejects entries that cannot be stored or

@@ -66,7 +66,7 @@ func newHarnessOn(t testing.TB, rng *rand.Rand, memory *memStorage) *modelHarnes
 		Rand: rng, Now: h.logTime, LastOpNumber: h.model.LastOpNumber, RetentionMs: testRetentionMs, MaxNames: true,
 		Quotas: memory == nil, // they can make Apply read, which a memStorage forbids
 	}
-	h.model.Evaluator = storetest.Evaluator{}
+	h.model.Evaluator, h.model.Version = storetest.Evaluator{}, store.FirstVersion
 	h.opts = Options{CacheBytes: 6 << 10, CheckpointBytes: 1 << 20}
 	h.open()
 	h.apply(&Entry{Type: EntrySettings, Settings: Settings{RetentionMs: testRetentionMs, MaxClockSkewMs: 5_000}})
@@ -506,7 +506,17 @@ func (h *modelHarness) randomStep(i int) {
 		h.model.Rewind(h.now, h.rewind)
 	case 8:
 		reclaimAll(h.t, h.disk, true /* exhaustive */)
+	case 9:
+		if h.rng.IntN(4) == 0 {
+			h.upgrade()
+		}
 	}
+}
+
+func (h *modelHarness) upgrade() {
+	h.apply(&Entry{Type: EntryVersion, Version: store.LatestVersion})
+	h.model.Advance(h.now)
+	h.model.Version = store.LatestVersion
 }
 
 func (h *modelHarness) changeRetention() {

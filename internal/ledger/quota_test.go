@@ -28,6 +28,9 @@ func TestQuotasDoNotDependOnCache(t *testing.T) {
 	h.ledger.SetCacheBytes(0)
 	warm := must(New(t.Context(), newMemStorage(t), Options{}))
 	for step := range 500 {
+		if step == 200 {
+			h.upgrade()
+		}
 		h.advanceClock()
 		a, b := h.randomBatch()
 		if step%2 == 0 {

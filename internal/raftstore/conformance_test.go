@@ -40,7 +40,12 @@ func newSubject(t *testing.T, suiteCfg storetest.Config, cfg Config) *storetest.
 	cfg.FS = faulty
 	cfg.Now, cfg.RequestIDRetention, cfg.MaxClockSkew = suiteCfg.Now, suiteCfg.RequestIDRetention, suiteCfg.MaxClockSkew
 	cfg.Evaluator = suiteCfg.Evaluator
-	cfg.Fatal = func(error) {} // injected faults must not panic
+	cfg.Fatal = func(error) {}                  // injected faults must not panic
+	if suiteCfg.Version < store.LatestVersion { // an earlier release creates the cluster
+		ledger.MaxVersion = suiteCfg.Version
+		open(t, cfg).Close()
+		ledger.MaxVersion = store.LatestVersion
+	}
 	s := open(t, cfg)
 	t.Cleanup(func() { s.Close() })
 	sub := &storetest.Subject{Store: s, Durable: true}
@@ -54,6 +59,7 @@ func newSubject(t *testing.T, suiteCfg storetest.Config, cfg Config) *storetest.
 	sub.Wake = func() {
 		s.sweeper.task.Wake()
 	}
+	sub.Upgrade = func() error { return s.FinishUpgrade(t.Context()) }
 	sub.Inject = func(f storetest.Fault) { faulty.next.Store(int32(f)) }
 	sub.Restart = func() {
 		s.Close()

@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"net/http"
+	"net/url"
 	"strings"
 	"testing"
 	"time"
@@ -18,9 +19,17 @@ import (
 )
 
 // newQuotaServer returns a server whose clock stands at 23:58:29.5 in its time zone.
-func newQuotaServer(t testing.TB, limits *limit.Tenants) *Server {
+func newQuotaStore() *memstore.Store {
 	now := func() time.Time { return time.Date(2030, 1, 15, 18, 28, 29, 500e6, time.UTC) }
-	p, err := pool.New(pool.Config{Store: memstore.New(memstore.Config{Now: now})})
+	return memstore.New(memstore.Config{Now: now})
+}
+
+func newQuotaServer(t testing.TB, limits *limit.Tenants) *Server {
+	return newQuotaServerOn(t, newQuotaStore(), limits)
+}
+
+func newQuotaServerOn(t testing.TB, st store.Store, limits *limit.Tenants) *Server {
+	p, err := pool.New(pool.Config{Store: st})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -142,22 +151,29 @@ func TestQuotaRateLimit(t *testing.T) {
 	}
 }
 
-// FuzzQuotaRequests checks that any request gets a definite response, and that only an admitted
-// request changes a quota.
+// FuzzQuotaRequests checks that any request gets a definite response, and that only an admitted request or a plan
+// creates a quota. The upgrade is finished before the reservation, before its settlement, or never.
 func FuzzQuotaRequests(f *testing.F) {
-	f.Add(`{"quotas":[{"name":"a","step":"day","limit":2.5}],"amount":0.5}`, `{"amount":3}`)
-	f.Add(`{"quotas":[{"name":"a","step":"year","limit":9,"startDate":"9999-12-31"}]}`, `{"amount":9223372036854775807.9}`)
-	f.Add(`{"quotas":[{"name":"a","step":"day","limit":0}],"ttlMs":1}`, `{"amount":-1}`)
-	f.Add(`{"quotas":[{"name":"a","step":"total","limit":9,"amount":2}]}`,
-		`{"quotas":[{"name":"a","step":"total","amount":3}]}`)
-	f.Add(`{"quotas":[{"name":"a","step":"total","limit":9}]}`, `{"used":9223372036854775807.9}`)
-	s := newQuotaServer(f, nil)
+	const plan = `{"amount":7,"quotas":[{"name":"a","step":"month","limit":5,"tier":1,"startDate":"2029-01-31"},` +
+		`{"name":"b","step":"total","limit":9,"tier":2},{"name":"c","step":"minute","limit":9,"amount":1}]}`
+	for _, seed := range [][2]string{
+		{`{"quotas":[{"name":"a","step":"day","limit":2.5}],"amount":0.5}`, `{"amount":3}`},
+		{`{"quotas":[{"name":"a","step":"year","limit":9,"startDate":"9999-12-31"}]}`, `{"amount":9223372036854775807.9}`},
+		{`{"quotas":[{"name":"a","step":"day","limit":0}],"ttlMs":1}`, `{"amount":-1}`},
+		{
+			`{"quotas":[{"name":"a","step":"total","limit":9,"amount":2}]}`,
+			`{"quotas":[{"name":"a","step":"total","amount":3}]}`,
+		},
+		{`{"quotas":[{"name":"a","step":"total","limit":9}]}`, `{"used":9223372036854775807.9}`},
+		{`{"quotas":[{"name":"a","step":"month","limit":9,"tier":2},{"name":"d","step":"day","limit":9,"amount":1}]}`, plan},
+	} {
+		f.Add(seed[0], seed[1], "step=month&at=2029-12-31T18:29:59Z")
+	}
+	st := newQuotaStore()
+	s := newQuotaServerOn(f, st, nil)
 	s.cfg.AllowFlush = allowFlush
 	h := s.newHandler(s.routeTable())
-	f.Fuzz(func(t *testing.T, body, settlement string) {
-		if status, response, _ := doRequest(h, "DELETE", "/v1/tenants/t", ""); status != 200 {
-			t.Fatalf("delete the tenant: got %d %s", status, response)
-		}
+	f.Fuzz(func(t *testing.T, body, settlement, query string) {
 		send := func(method, path, body string) (out quotasJSON) {
 			status, response, _ := doRequest(h, method, "/v1/tenants/t"+path, body)
 			if status >= 500 || status == 200 && json.Unmarshal([]byte(response), &out) != nil {
@@ -165,13 +181,30 @@ func FuzzQuotaRequests(f *testing.F) {
 			}
 			return out
 		}
-		admitted := max(len(send("POST", "/consume", body).Quotas), len(send("PUT", "/reservations/r", body).Quotas))
-		send("POST", "/reservations/r/settle", settlement)
-		send("PUT", "/quotas/a?step=total", settlement)
-		if listed := send("GET", "/quotas", "").Quotas; len(listed) != admitted {
-			t.Errorf("got %+v after requests that were admitted by %d quotas", listed, admitted)
+		values, _ := url.ParseQuery(query) // the valid parameters remain
+		const first, latest = store.FirstVersion, store.LatestVersion
+		for _, versions := range [][2]uint64{{latest, latest}, {first, latest}, {first, first}} {
+			if status, response, _ := doRequest(h, "DELETE", "/v1/tenants/t", ""); status != 200 {
+				t.Fatalf("delete the tenant: got %d %s", status, response)
+			}
+			st.SetVersion(versions[0])
+			created := max(len(send("POST", "/consume", body).Quotas), len(send("PUT", "/reservations/r", body).Quotas))
+			st.SetVersion(versions[1])
+			settled := len(send("POST", "/reservations/r/settle", settlement).Quotas)
+			if retried := len(send("POST", "/reservations/r/settle", settlement).Quotas); retried != settled {
+				t.Errorf("versions %v: the settlement has %d quotas, but its retry has %d", versions, settled, retried)
+			}
+			if versions[1] >= store.PlanVersion {
+				created = max(created, settled)
+			}
+			send("PUT", "/quotas/a?step=total", settlement)
+			if listed := send("GET", "/quotas", "").Quotas; len(listed) != created {
+				t.Errorf("versions %v: got %+v after requests with %d quotas", versions, listed, created)
+			}
+			send("GET", "/quotas?"+values.Encode(), "")
+			send("GET", "/quotas/a?limit=1&"+values.Encode(), "")
+			send("POST", "/quota-batch", `{"requests":[{"id":"s","reserve":`+body+`},{"id":"s","settle":`+settlement+`}]}`)
+			send("DELETE", "/quotas/a?step=total", "")
 		}
-		send("POST", "/quota-batch", `{"requests":[{"id":"s","reserve":`+body+`},{"id":"s","settle":`+settlement+`}]}`)
-		send("DELETE", "/quotas/a?step=total", "")
 	})
 }

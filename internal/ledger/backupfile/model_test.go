@@ -66,6 +66,10 @@ func newMoveHarness(t *testing.T, seed uint64) *moveHarness {
 		revisions: make(map[[2]string]uint64),
 	}
 	h.testStore = newTestStore(t, h.randomLayout())
+	h.model.Version = store.FirstVersion + seed%store.LatestVersion
+	for _, shard := range h.shards {
+		h.apply(shard, &ledger.Entry{Type: ledger.EntryVersion, Version: h.model.Version})
+	}
 	h.generator = &storetest.Generator{
 		Rand: h.rng, RetentionMs: retentionMs, Now: func() int64 { return h.now }, Quotas: true,
 		LastOpNumber: func() uint64 { return 0 }, // each shard has its own revisions

@@ -36,7 +36,7 @@ func newSubject(t *testing.T, suite storetest.Config, cfg Config) *storetest.Sub
 	cfg.Table, cfg.Owner = faulty, []byte("owner")
 	cfg.Now = func() (int64, error) { return suite.Now().UnixMilli(), nil }
 	cfg.RequestIDRetention, cfg.MaxClockSkew = suite.RequestIDRetention, suite.MaxClockSkew
-	cfg.Evaluator = suite.Evaluator
+	cfg.Evaluator, cfg.NewVersion = suite.Evaluator, suite.Version
 	cfg.tickInterval = 1000 * time.Hour // the suite must know of every change of log time
 	s := &localStore{Shard: acquire(t, cfg)}
 	t.Cleanup(func() {
@@ -46,9 +46,10 @@ func newSubject(t *testing.T, suite storetest.Config, cfg Config) *storetest.Sub
 	})
 	return &storetest.Subject{
 		Store: s, Durable: true,
-		Begin: func(node string, id [16]byte) error { return s.Begin(t.Context(), node, id) },
-		Apply: s.apply,
-		Wake:  func() { s.sweepDue.Notify() },
+		Begin:   func(node string, id [16]byte) error { return s.Begin(t.Context(), node, id) },
+		Apply:   s.apply,
+		Wake:    func() { s.sweepDue.Notify() },
+		Upgrade: func() error { return s.RaiseVersion(t.Context(), store.LatestVersion) },
 		Inject: func(f storetest.Fault) {
 			faulty.next.Store(int32(f))
 		},

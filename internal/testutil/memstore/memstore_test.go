@@ -17,6 +17,7 @@ func TestConformance(t *testing.T) {
 			Settings: cfg.Settings(), Now: cfg.Now, Evaluator: cfg.Evaluator,
 			Fault: func(*store.Batch) memstore.Fault { return memstore.Fault(fault.Swap(int32(memstore.NoFault))) },
 		})
+		s.SetVersion(cfg.Version)
 		return &storetest.Subject{
 			Store: s,
 			Begin: func(node string, incarnation [16]byte) error { s.Begin(node, incarnation); return nil },
@@ -29,6 +30,7 @@ func TestConformance(t *testing.T) {
 				}[f]))
 			},
 			Restart: func() {},
+			Upgrade: func() error { s.SetVersion(store.LatestVersion); return nil },
 		}
 	})
 }

@@ -162,7 +162,7 @@ func (p *process) open() {
 		return
 	}
 	p.pool, err = pool.New(pool.Config{
-		Store: p.store, Background: p, Now: n.now, Limits: newTenantLimits(), Meter: outcomeChecker{p},
+		Store: localGate{p.store}, Background: p, Now: n.now, Limits: newTenantLimits(), Meter: outcomeChecker{p},
 	})
 	if err != nil {
 		s.fail("%s: %v", n.name, err)

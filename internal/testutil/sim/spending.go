@@ -48,17 +48,41 @@ func (s *Sim) exerciseSpending(client int, next func()) {
 		s.spend(client, c, op, amount, next)
 		return
 	}
-	req.Action, req.ReservationID = quotarules.Reserve, fmt.Sprint(c.name, "/", c.calls)
+	req.Version, req.Action, req.ReservationID = store.PlanVersion, quotarules.Reserve, fmt.Sprint(c.name, "/", c.calls)
 	req.Quotas, req.TTLMs = c.quotas(s.rng.Int64N(2*tierLimit)), s.between(time.Millisecond, quotaPeriod).Milliseconds()
-	reserve := &request{sim: s, client: client, ops: []store.Op{req.Op(quotaTenant, storetest.QuotaRoom)}}
-	s.startRequest(reserve, func([]store.Result) { // without a reservation, the settlement must bill nothing
+	settle := req
+	settle.Version, settle.Action = store.FirstVersion, quotarules.Settle
+	settle.Quotas, settle.DefaultAmount = nil, new(quipu.Int(amount))
+	if s.chance(50) { // the customer may get further tiers during the job
+		req.Quotas = req.Quotas[:1+s.rng.IntN(spendingTiers)]
+		settle.Version, settle.Quotas = store.PlanVersion, c.quotas(0)
+		for i := range settle.Quotas {
+			settle.Quotas[i].HasLimit = true
+		}
+	}
+	s.reserve(client, req, func() { // without a reservation, the settlement must bill nothing
 		next()
-		req.Action, req.Quotas, req.DefaultAmount = quotarules.Settle, nil, new(quipu.Int(amount))
 		s.after(s.between(0, time.Second), func() {
 			if !s.clients.stopping {
-				s.spend(client, c, req.Op(quotaTenant, storetest.QuotaRoom), amount, func() {})
+				s.spend(client, c, settle.Op(quotaTenant, storetest.QuotaRoom), amount, func() {})
 			}
 		})
+	})
+}
+
+// reserve sends a reservation. Like package quota, it falls back to the old encoding until the upgrade is finished.
+func (s *Sim) reserve(client int, req quotarules.Request, done func()) {
+	r := &request{sim: s, client: client, ops: []store.Op{req.Op(quotaTenant, storetest.QuotaRoom)}}
+	s.startRequest(r, func(results []store.Result) {
+		switch code := results[0].Code; {
+		case code == quipu.CodeUpgradeUnfinished && req.Version == store.PlanVersion:
+			req.Version = store.FirstVersion
+			s.reserve(client, req, done)
+		case code == quipu.CodeUpgradeUnfinished, code == quipu.CodeInvalid:
+			s.fail("reservation %+v: got %v", req, code)
+		default:
+			done()
+		}
 	})
 }
 
@@ -78,10 +102,13 @@ func (s *Sim) spend(client int, c *customer, op store.Op, amount int64, done fun
 			code := results[0].Code
 			applied, maybeApplied = applied || code == quipu.CodeOK, maybeApplied || r.maybeApplied
 			reply, _ := quotarules.DecodeReply(results[0].Reply)
-			if _, err := usedInOrder(reply.Periods); err != nil || code == store.CodeDeferred {
+			if _, err := usedInOrder(reply.Periods); err != nil || code == store.CodeDeferred || code == quipu.CodeInvalid {
 				s.fail("%s: got %v with %+v: %v", c.name, code, reply, err)
 			}
 			switch {
+			case code == quipu.CodeUpgradeUnfinished && !s.clients.stopping:
+				s.after(s.between(0, time.Second), send)
+				return
 			case s.chance(30):
 				send()
 				return

@@ -1,18 +1,29 @@
 package sim
 
 import (
+	"context"
 	"time"
 
 	"github.com/quipudb/quipu/internal/ledger"
+	"github.com/quipudb/quipu/internal/raftstore"
 	"github.com/quipudb/quipu/internal/store"
 )
 
-// Every fourth seed starts its cluster at the previous ledger version, and upgrades it during the faults. While there
-// is only one version, the upgrade leads to a version with the same rules.
-const (
-	newVersion = max(store.LatestVersion, store.FirstVersion+1)
-	oldVersion = newVersion - 1
-)
+// Every fourth seed starts its cluster at the previous ledger version, and upgrades it during the faults.
+const oldVersion, newVersion = store.LatestVersion - 1, store.LatestVersion
+
+// localGate is a store that rejects operations by the ledger version of its own replica, which may be outdated. The
+// real Load first waits for a read index, which would block the simulation's only thread.
+type localGate struct{ *raftstore.Store }
+
+// Load implements store.Store.
+func (g localGate) Load(ctx context.Context, ops []store.Op) error {
+	err := new(ledger.VersionGate).Check(ops, func() (uint64, error) { return g.LedgerVersion(), nil })
+	if err != nil {
+		return err
+	}
+	return g.Store.Load(ctx, ops)
+}
 
 func (s *Sim) hasUpgrade() bool { return s.cfg.Seed%4 == 3 }
 

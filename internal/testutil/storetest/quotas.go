@@ -2,6 +2,7 @@ package storetest
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -82,7 +83,8 @@ func (g *Generator) quotas(nowMs int64) []quotarules.Quota {
 	return quotas
 }
 
-// quotaOp returns a quota request. Some have a wrong zone, period or size, or are malformed.
+// quotaOp returns a quota request. Half of them need store.PlanVersion. Some have a wrong zone, period or size, or are
+// malformed.
 func (g *Generator) quotaOp() store.Op {
 	rng := g.Rand
 	rarely := func() bool { return rng.IntN(16) == 0 }
@@ -93,7 +95,7 @@ func (g *Generator) quotaOp() store.Op {
 		}),
 		ReservationID: g.reservationID(), TTLMs: pick(rng, []int64{1, 3000, 90_000, 600_000}),
 		Zone: "UTC", IsDefaultZone: true, NowMs: g.Now(), FollowsPrevious: rng.IntN(2) == 0,
-		EventsHash: rng.Uint64N(2), DryRun: rarely(),
+		EventsHash: rng.Uint64N(2), DryRun: rarely(), Version: pick(rng, []uint64{store.FirstVersion, store.PlanVersion}),
 	}
 	if rarely() {
 		req.Zone, req.IsDefaultZone = "Asia/Tokyo", false
@@ -104,10 +106,16 @@ func (g *Generator) quotaOp() store.Op {
 	if rarely() {
 		req.IfUsed = new(g.quotaAmount())
 	}
-	if req.Action == quotarules.Settle && !rarely() {
+	isSettle := req.Action == quotarules.Settle
+	if isSettle && !rarely() {
 		req.DefaultAmount = new(g.quotaAmount())
-	} else {
+	}
+	if req.DefaultAmount == nil || req.Version == store.PlanVersion {
 		req.Quotas = g.quotas(req.NowMs)
+	}
+	for i := range req.Quotas {
+		q := &req.Quotas[i]
+		q.HasLimit, q.HasOwnAmount = isSettle && !rarely(), q.Tier == 0 && rng.IntN(2) == 0
 	}
 	tenant := pick(rng, Tenants[:1+rng.IntN(len(Tenants))]) // skewed, so that requests meet often
 	o := req.Op(tenant, pick(rng, []int{0, QuotaRoom, QuotaRoom}))
@@ -178,6 +186,73 @@ func testQuotas(h *harness) {
 	if left := h.checkList(packed); len(left) != 1 {
 		h.Errorf("got %+v, want only the reservation to outlast the next period", left)
 	}
+}
+
+// planRequest returns a request of store.PlanVersion in which each quota is a tier, starting with firstTier.
+func planRequest(action quotarules.Action, amount int64, firstTier int, keys ...string) *quotarules.Request {
+	req := QuotaRequest(action, amount, forever, keys...)
+	req.Version, req.DefaultAmount = store.PlanVersion, new(quipu.Int(amount))
+	for i := range req.Quotas {
+		req.Quotas[i].Tier, req.Quotas[i].HasLimit = firstTier+i, action == quotarules.Settle
+	}
+	return req
+}
+
+// expectShares checks the verdict of a settlement, and the usage of each quota of its reservation.
+func (h *harness) expectShares(res store.Result, want quotarules.Verdict, shares ...int64) {
+	h.Helper()
+	reply, ok := quotarules.DecodeReply(res.Reply)
+	isUsed := func(p quotarules.Status, share int64) bool { return p.Used == quipu.Int(share) }
+	if !ok || reply.Verdict != want || !slices.EqualFunc(reply.Periods, shares, isUsed) {
+		h.Errorf("got %v with %+v, want the verdict %d with %v used", res.Code, reply, want, shares)
+	}
+}
+
+// testLargestPlan checks a reservation with the most quotas and the longest names. It is larger than any value that
+// store.OpSetPacked can write.
+func testLargestPlan(h *harness) {
+	const n = limit.QuotasPerRequest
+	var keys []string
+	for i := range limit.QuotasPerReservation {
+		keys = append(keys, fmt.Sprintf("%0*d", limit.QuotaNameBytes, i))
+	}
+	send := func(req *quotarules.Request) store.Result { return h.doOne(req.Op(quipu.DefaultTenant, 4*QuotaRoom)) }
+	h.expectQuota(send(planRequest(quotarules.Reserve, 5, 1, keys[:n]...)), quotarules.Applied, 0, 5)
+	settle := planRequest(quotarules.Settle, 163, n+1, keys[n:]...)
+	shares := append(slices.Repeat([]int64{10}, len(keys)-1), 13)
+	h.expectShares(send(settle), quotarules.Applied, shares...)
+	h.subject.Restart()
+	h.expectShares(send(settle), quotarules.Unchanged, shares...)
+	h.checkState(quipu.DefaultTenant)
+}
+
+// testUpgrade starts at the first ledger version. An entry with a plan must then change nothing, as in release 0.1.0.
+func testUpgrade(h *harness) {
+	const tenant = "upgraded"
+	g := h.generator(2 /* seed */)
+	randomSteps := func() {
+		for range 50 {
+			h.randomStep(g)
+		}
+		h.checkState(Tenants...)
+	}
+	randomSteps()
+	reserve := planRequest(quotarules.Reserve, 5, 1, "allowance")
+	settle := planRequest(quotarules.Settle, 12, 1, "allowance", "credits").Op(tenant, QuotaRoom)
+	gated := reserve.Op(tenant, QuotaRoom)
+	reserve.Version = store.FirstVersion
+	got := h.doAndCompare(gated, reserve.Op(tenant, QuotaRoom), settle)
+	h.checkCodes("before the upgrade", got, quipu.CodeInvalid, quipu.CodeOK, quipu.CodeInvalid)
+
+	if err := h.subject.Upgrade(); err != nil {
+		h.Fatal(err)
+	}
+	h.model.Version = store.LatestVersion
+	h.subject.Restart()
+	h.expectQuota(h.doOne(gated), quotarules.Unchanged, 0, 5)
+	h.expectShares(h.doOne(settle), quotarules.Applied, 10, 2)
+	h.checkState(tenant)
+	randomSteps()
 }
 
 // testQuotaDeferrals checks that a wrong guess writes nothing, leaves its ID unused, and defers only

@@ -25,6 +25,8 @@ type Config struct {
 	RequestIDRetention, MaxClockSkew time.Duration
 	// Evaluator runs the suite's calls.
 	Evaluator store.Evaluator
+	// Version is the ledger version at which the store starts.
+	Version uint64
 }
 
 // Settings returns the equivalent settings for the model.
@@ -56,6 +58,8 @@ type Subject struct {
 	// Restart crashes and reopens the store. A store that is not durable only recovers from any
 	// injected fault.
 	Restart func()
+	// Upgrade raises the ledger version to the latest.
+	Upgrade func() error
 	// Wake triggers a sweep of expired names. It is nil if the store sweeps on every call.
 	Wake func()
 	// Slow reduces the number of iterations, like the -short flag.
@@ -82,6 +86,7 @@ func Run(t *testing.T, open Open) {
 		})
 	}
 	t.Run("sequence numbers", func(t *testing.T) { testSequenceNumbers(newHarness(t, open, false /* lossy */)) })
+	t.Run("upgrade", func(t *testing.T) { testUpgrade(newHarnessAt(t, open, store.FirstVersion)) })
 	t.Run("faults", func(t *testing.T) { testFaults(t, open) })
 	t.Run("restart", func(t *testing.T) { testRestart(newHarness(t, open, false /* lossy */)) })
 	t.Run("concurrent", func(t *testing.T) { testConcurrentReads(newHarness(t, open, false /* lossy */)) })
@@ -113,6 +118,7 @@ var cases = []struct {
 	{"field lists", testFieldLists},
 	{"packed sums", testSums},
 	{"quotas", testQuotas},
+	{"largest plan", testLargestPlan},
 	{"deferred quota requests", testQuotaDeferrals},
 	{"groups led by a quota request", testQuotaGroups},
 	{"packed values", testPackedValues},
