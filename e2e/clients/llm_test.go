@@ -11,6 +11,7 @@ import (
 	"net"
 	"net/http"
 	"net/url"
+	"os"
 	"os/exec"
 	"regexp"
 	"slices"
@@ -43,10 +44,22 @@ func TestLLMGuide(t *testing.T) {
 	}
 }
 
+func TestLLMInvoiceEscapesFormulas(t *testing.T) {
+	node := e2e.NewServer(t)
+	node.Start()
+	now := time.Now().UTC()
+	lastMonth := now.AddDate(0, 0, -now.Day())
+	node.MustRun("event", "--tenant=llm", "--subject==1;@a-b", "--time", lastMonth.Format(time.RFC3339), "input_tokens")
+	node.MustRun("usage", "close", "--tenant=llm", "--yes", lastMonth.AddDate(0, 0, 1).Format(time.DateOnly))
+	cmd := program(t, "python3", "-B", repo.Path(t, "examples/llm/invoice.py"), lastMonth.Format("2006-01"))
+	cmd.Env = append(os.Environ(), "QUIPU_SERVER="+node.HTTPAddr, "PYTHONPATH="+pythonLibraryPath(t))
+	e2e.CheckContains(t, runToEnd(t, cmd), "\n'=1;'@a-b,input_tokens,")
+}
+
 // TestLLMExampleBillsExactly hangs up at every stage of a request, while the leader and then all nodes are killed.
 func TestLLMExampleBillsExactly(t *testing.T) {
 	c := e2e.StartLoopbackCluster(t, 3, "--dead-after=0")
-	service := startScriptedLLM(t, e2e.ServerURLs(c.Nodes), 1e9)
+	service := startScriptedLLM(t, e2e.ServerURLs(c.Nodes), 1e9, 1e9)
 
 	ctx, stop := context.WithCancel(t.Context())
 	var customers sync.WaitGroup
@@ -87,7 +100,7 @@ func TestLLMExampleSettles(t *testing.T) {
 	node := e2e.NewServer(t)
 	node.Start()
 	proxy := startScriptedProxy(t, "http://"+node.HTTPAddr)
-	service := startScriptedLLM(t, proxy.url, 100)
+	service := startScriptedLLM(t, proxy.url, 100, 1e9)
 	run := func(command string) { e2e.RunGuideScript(t, command, "QUIPU_SERVER="+node.HTTPAddr) }
 	const deleteTenant = "curl -fsS -X DELETE $QUIPU_SERVER/v1/tenants/llm"
 
@@ -133,31 +146,33 @@ func TestLLMExampleRefusals(t *testing.T) {
 	node := e2e.NewServer(t)
 	node.Start()
 	proxy := startScriptedProxy(t, "http://"+node.HTTPAddr)
-	service := startScriptedLLM(t, proxy.url, 110) // room for two calls
-	expectRefusal := func(want int) http.Header {
-		resp, err := service.chat(t.Context(), "a stall")
-		if err != nil {
-			t.Fatal(err)
-		}
-		defer resp.Body.Close()
-		if resp.StatusCode != want {
-			t.Errorf("got status %d, want %d", resp.StatusCode, want)
-		}
-		return resp.Header
-	}
+	service := startScriptedLLM(t, proxy.url, 110, 1e9) // room for two calls
 
 	proxy.inject(gatewayPage(http.StatusNotFound, ""))
-	expectRefusal(http.StatusServiceUnavailable)
+	service.expectRefusal(http.StatusServiceUnavailable)
 	waitForLLMTotals(t, node.HTTPAddr, llmTotals{})
 
 	first, second := service.startStream(), service.startStream()
-	retryAfter := expectRefusal(http.StatusTooManyRequests).Get("Retry-After")
+	retryAfter := service.expectRefusal(http.StatusTooManyRequests).Get("Retry-After")
 	if seconds, _ := strconv.Atoi(retryAfter); seconds < 1 || seconds > 60 {
 		t.Errorf("got Retry-After %q, want 1 to 60 seconds", retryAfter)
 	}
 	first.Close()
 	second.Close()
 	waitForLLMTotals(t, node.HTTPAddr, llmTotals{input: 4, output: 2, used: 6})
+}
+
+// TestLLMExampleRateLimit checks that the rate limit counts calls and not tokens, and that those calls are billed.
+func TestLLMExampleRateLimit(t *testing.T) {
+	const callLimit = 3
+	node := e2e.NewServer(t)
+	node.Start()
+	service := startScriptedLLM(t, node.HTTPAddr, 1e9, callLimit)
+	for calls := int64(1); calls <= callLimit; calls++ {
+		service.startStream().Close()
+		waitForLLMTotals(t, node.HTTPAddr, llmTotals{input: 2 * calls, output: calls, used: 3 * calls})
+	}
+	service.expectRefusal(http.StatusTooManyRequests)
 }
 
 // llmService is a process that runs examples/llm. Its only customer is "ann".
@@ -168,8 +183,9 @@ type llmService struct {
 	marks, log e2e.OutputBuffer
 }
 
-func startScriptedLLM(t *testing.T, servers string, tokenLimit int) *llmService {
-	return startLLMService(t, "scripted_llm:app", servers, fmt.Sprint("TOKEN_LIMIT=", tokenLimit))
+func startScriptedLLM(t *testing.T, servers string, tokenLimit, callLimit int) *llmService {
+	return startLLMService(t, "scripted_llm:app", servers,
+		fmt.Sprint("TOKEN_LIMIT=", tokenLimit), fmt.Sprint("CALL_LIMIT=", callLimit))
 }
 
 func startLLMService(t *testing.T, app, servers string, env ...string) *llmService {
@@ -213,6 +229,19 @@ func (s *llmService) chat(ctx context.Context, prompt string) (*http.Response, e
 	}
 	req.Close = true
 	return http.DefaultClient.Do(req)
+}
+
+func (s *llmService) expectRefusal(want int) http.Header {
+	s.t.Helper()
+	resp, err := s.chat(s.t.Context(), "a stall")
+	if err != nil {
+		s.t.Fatal(err)
+	}
+	defer resp.Body.Close()
+	if resp.StatusCode != want {
+		s.t.Errorf("got status %d, want %d", resp.StatusCode, want)
+	}
+	return resp.Header
 }
 
 // chatFor reads an answer, but hangs up if it takes longer than patience.

@@ -34,6 +34,7 @@ func TestQuotaGuide(t *testing.T) {
 }
 
 // TestQuotaGuidePlans runs the rest of the guide's Python code as one program. A comment after a print is its output.
+// Further checks follow that code, and move the node's clock into the next months.
 func TestQuotaGuidePlans(t *testing.T) {
 	avoidMidnight()
 	node := e2e.NewServer(t)
@@ -41,13 +42,7 @@ func TestQuotaGuidePlans(t *testing.T) {
 	node.Start()
 	code := strings.Join(quotaGuidePython(t)[1:], "")
 	want := strings.Join(e2e.Submatches(`print\(.*\)  # (.*\n)`, code), "")
-	// Instead of waiting for the next minute, the guide's test advances the node's clock.
-	code += `
-import os, pathlib, subprocess, sys
-def sleep(seconds):
-    pathlib.Path(os.environ["QUIPU_TEST_CLOCK_FILE"]).write_text(f"{seconds}s")
-    subprocess.run([sys.argv[1], "clock", "reset", "--yes"], check=True, capture_output=True)
-test_allowance_resets_but_credits_do_not()`
+	code += e2e.ReadRepoFile(t, "e2e/clients/testdata/libraries/quota_guide_checks.py")
 	cmd := program(t, "python3", "-B", "-c", code, e2e.Binary)
 	cmd.Env = append(os.Environ(), "QUIPU_SERVER="+node.HTTPAddr, "PYTHONPATH="+pythonLibraryPath(t))
 	cmd.Env = append(cmd.Env, node.Env...)

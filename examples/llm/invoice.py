@@ -2,6 +2,7 @@
 
 import csv
 import os
+import re
 import sys
 from datetime import date, timedelta
 
@@ -9,6 +10,11 @@ from quipu_client import Client, QuipuError
 
 tenant = os.getenv("QUIPU_TENANT", "llm")
 quipu = Client(tenant=tenant)  # reads QUIPU_SERVER and QUIPU_TOKEN
+
+
+def escape(text: str | None) -> str:
+    """Keeps a spreadsheet from running text as a formula, whichever separator it assumes."""
+    return re.sub(r"(^|[,;\t\r\n])(?=\W*[=+@-])", r"\1'", text or "")
 
 
 def invoice(month: str) -> None:
@@ -19,7 +25,7 @@ def invoice(month: str) -> None:
         report = quipu.usage(name, start=start, end=end, step="total", by=["subject", "model"])
         if not report.closed:
             sys.exit(f"the month is still open: when it has ended, run quipu usage close --tenant {tenant} {end}")
-        lines += ([row.subject, name, row.labels.get("model"), f"{row.value:f}"] for row in report.rows)
+        lines += ([escape(row.subject), name, row.labels.get("model"), f"{row.value:f}"] for row in report.rows)
     csv.writer(sys.stdout, lineterminator="\n").writerows(lines)
 
 

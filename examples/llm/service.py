@@ -17,6 +17,7 @@ from quipu_client import AsyncClient, Event, EventRejectedError, QuipuError, Quo
 
 MAX_OUTPUT_TOKENS = 50
 MONTHLY_LIMIT, DAILY_LIMIT = 1000, 70
+CALLS_PER_MINUTE = 60
 RESERVATION_TTL = timedelta(minutes=5)  # longer than the longest answer
 MAX_RETRY_AFTER = timedelta(minutes=1)  # some HTTP clients sleep for as long as that header says
 ADMISSION_TIMEOUT = 10  # seconds that a customer waits for the reservation; enough for a failover
@@ -54,15 +55,24 @@ async def call_model(prompt: list[str]) -> AsyncIterator[str]:
         yield word + " "
 
 
+def plan(customer: str) -> list[Quota]:
+    """Returns the customer's current quotas. A real service reads the limits from its database."""
+    return [
+        Quota(f"tokens/{customer}", "month", MONTHLY_LIMIT),
+        Quota(f"tokens/{customer}", "day", DAILY_LIMIT),
+        Quota(f"calls/{customer}", "minute", CALLS_PER_MINUTE, amount=1),
+    ]
+
+
 async def metered_call(
     customer: Annotated[str, Path(pattern=r"^[a-z0-9_-]{1,64}$")],  # a real service authenticates the customer
     prompt: str,
 ) -> AsyncIterator[ModelCall]:
     """Admits a call. When its response has ended in any way, it settles the call."""
     call = ModelCall(customer, prompt.split())
-    quotas = [Quota(f"tokens/{customer}", "month", MONTHLY_LIMIT), Quota(f"tokens/{customer}", "day", DAILY_LIMIT)]
+    estimate = len(call.prompt) + MAX_OUTPUT_TOKENS
     # Keep trying after the customer has left. Otherwise a delayed attempt could arrive after the settlement.
-    reservation = detach(quipu.reserve(quotas, len(call.prompt) + MAX_OUTPUT_TOKENS, ttl=RESERVATION_TTL, id=call.id))
+    reservation = detach(quipu.reserve(plan(customer), estimate, ttl=RESERVATION_TTL, id=call.id))
     try:
         await wait_for_admission(reservation)
         yield call
@@ -84,7 +94,8 @@ async def wait_for_admission(reservation: Awaitable[object]) -> None:
     except QuotaExceededError as denial:
         wait = min(denial.quota.reset_in or MAX_RETRY_AFTER, MAX_RETRY_AFTER)
         headers = {"Retry-After": str(math.ceil(wait.total_seconds()))}
-        detail = f"this may need more than the {denial.quota.remaining:f} tokens left"
+        unit = denial.quota.name.partition("/")[0]
+        detail = f"this may need more than the {denial.quota.remaining:f} {unit} left"
         raise HTTPException(429, detail, headers) from None
     except (QuipuError, asyncio.TimeoutError) as error:
         log.warning("cannot check the quotas: %r", error)
@@ -107,7 +118,7 @@ async def finish(call: ModelCall, reservation: Awaitable[object]) -> None:
 
 async def settle(call: ModelCall, events: list[Event]) -> None:
     try:
-        await quipu.settle(call.id, call.input_tokens + call.output_tokens, events=events)
+        await quipu.settle(call.id, call.input_tokens + call.output_tokens, quotas=plan(call.customer), events=events)
     except QuipuError as error:
         refusal = error.__cause__ or error  # if an earlier response was lost, the refusal is only the cause
         if isinstance(refusal, EventRejectedError):

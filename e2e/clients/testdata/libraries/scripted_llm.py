@@ -2,11 +2,14 @@
 
 import asyncio
 import os
+from dataclasses import replace
 
 import service
 
 app = service.app
 service.MONTHLY_LIMIT = service.DAILY_LIMIT = int(os.environ["TOKEN_LIMIT"])
+service.CALLS_PER_MINUTE = int(os.environ["CALL_LIMIT"])
+original_plan = service.plan
 
 
 async def call_model(prompt):
@@ -19,4 +22,10 @@ async def call_model(prompt):
         yield word + " "
 
 
+def plan(customer):
+    """Keeps the rate limit from resetting during a test."""
+    return [replace(quota, step="total") if quota.step == "minute" else quota for quota in original_plan(customer)]
+
+
 service.call_model = call_model
+service.plan = plan
