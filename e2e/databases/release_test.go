@@ -72,14 +72,19 @@ func releaseConfig(pg *postgrestest.Server) postgres.Config {
 // emptySchemaAt returns a database whose clock starts at now, as do the clocks of its nodes.
 func emptySchemaAt(t *testing.T, pg *postgrestest.Server, now time.Time) e2e.Database {
 	offset := time.Until(now).Truncate(time.Millisecond)
-	pg.Exec(t, 1,
-		"drop schema if exists "+releaseSchema+" cascade",
-		"alter role postgres set search_path = public, pg_catalog", // lets this function hide the built-in one
-		fmt.Sprintf(`create or replace function public.clock_timestamp() returns timestamptz language sql
-			as $$ select pg_catalog.clock_timestamp() + make_interval(secs => %f) $$`, offset.Seconds()))
+	pg.Exec(t, 1, "drop schema if exists "+releaseSchema+" cascade")
+	setPostgresClock(t, pg, offset)
 	db := e2e.PostgresAt(releaseConfig(pg))
 	db.Env = append(db.Env, "QUIPU_TEST_CLOCK_OFFSET="+offset.String())
 	return db
+}
+
+// setPostgresClock shifts the time that nodes read from the database, if they connect after the first call.
+func setPostgresClock(t *testing.T, pg *postgrestest.Server, offset time.Duration) {
+	pg.Exec(t, 1,
+		"alter role postgres set search_path = public, pg_catalog", // lets this function hide the built-in one
+		fmt.Sprintf(`create or replace function public.clock_timestamp() returns timestamptz language sql
+			as $$ select pg_catalog.clock_timestamp() + make_interval(secs => %f) $$`, offset.Seconds()))
 }
 
 // runPipeline runs a shell command in which $0 is the connection string, and $1 is path.

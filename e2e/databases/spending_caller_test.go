@@ -21,6 +21,8 @@ import (
 // callerVariable makes the test binary run as a caller of the spending drill. It lists the nodes' URLs.
 const callerVariable = "QUIPU_TEST_CALLER"
 
+const unlimited = 1e12
+
 // spendingTiers is the plan of every customer, in the order in which it pays.
 var spendingTiers = []struct {
 	name, step string
@@ -38,6 +40,15 @@ type spendingJob struct {
 	Separate bool
 	// Crash makes the caller kill itself once the quotas have counted the amount.
 	Crash bool
+	// With an Action, the caller sends only that request, with the given Body.
+	Action string
+	Body   object
+}
+
+func (job spendingJob) crashIfAsked() {
+	if job.Crash {
+		syscall.Kill(os.Getpid(), syscall.SIGKILL)
+	}
 }
 
 // spendingAnswer is a consumption, a reservation or an error.
@@ -45,7 +56,13 @@ type spendingAnswer struct {
 	Type                string
 	Status              int
 	Retryable, Replayed bool
-	Quotas              []struct{ Amount, Settled, Used int64 }
+	Quotas              []spendingQuota
+}
+
+type spendingQuota struct {
+	Name                             string
+	ResetAt                          time.Time
+	ResetInMs, Amount, Settled, Used int64
 }
 
 func (a *spendingAnswer) is(code string) bool { return strings.HasSuffix(a.Type, code) }
@@ -58,7 +75,11 @@ type spendingAPI []string
 // runCaller reads jobs from standard input, and writes an answer for each to standard output.
 func runCaller(api spendingAPI) {
 	in, out := json.NewDecoder(os.Stdin), json.NewEncoder(os.Stdout)
-	for job := (spendingJob{}); in.Decode(&job) == nil; {
+	for {
+		var job spendingJob
+		if in.Decode(&job) != nil {
+			return
+		}
 		answer, err := api.run(job)
 		if err == nil {
 			err = out.Encode(answer)
@@ -71,7 +92,11 @@ func runCaller(api spendingAPI) {
 
 // run returns the answer to the job's consume or settlement, or the denial of its reservation.
 func (api spendingAPI) run(job spendingJob) (answer spendingAnswer, err error) {
-	const unlimited = 1e12
+	if job.Action != "" {
+		answer, err = api.write(job, job.Action, job.Body)
+		job.crashIfAsked()
+		return answer, err
+	}
 	var quotas []object
 	for i, tier := range spendingTiers {
 		quotas = append(quotas,
@@ -101,9 +126,7 @@ func (api spendingAPI) run(job spendingJob) (answer spendingAnswer, err error) {
 	if answer, err = api.write(job, action, body); err != nil || answer.Type != "" {
 		return answer, err
 	}
-	if job.Crash {
-		syscall.Kill(os.Getpid(), syscall.SIGKILL)
-	}
+	job.crashIfAsked()
 	if job.Separate {
 		_, err = api.call(http.MethodPost, "/events", "", object{"events": events})
 	}
