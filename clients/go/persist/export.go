@@ -32,10 +32,13 @@ func (e *Exporter) exportOwn(ctx context.Context, all bool) (points []point, rej
 	points, now := e.store.snapshot()
 	var repeated, pending []point
 	for _, p := range points {
-		if e.failed || p.series.rejected {
-			repeated = append(repeated, point{p.description, p.series.offered, p.series})
+		if p.isDormant && p.isAcknowledged {
+			continue
 		}
-		if all || !p.series.block.Load().hasAcknowledged(p.values) {
+		if e.failed || p.series.rejected || p.isDormant { // the start time of a dormant series may be hours ago
+			repeated = append(repeated, p.repeated())
+		}
+		if all || !p.isAcknowledged {
 			pending = append(pending, p)
 		}
 	}
@@ -55,35 +58,40 @@ func (e *Exporter) exportOwn(ctx context.Context, all bool) (points []point, rej
 // were rejected. If there are any, all points of that request remain pending.
 func (e *Exporter) offer(ctx context.Context, points []point, at time.Time) (anyRejected bool, err error) {
 	for chunk := range slices.Chunk(points, pointsPerRequest) {
+		e.store.update(chunk, func(p point) { p.series.setOffered(p.values) }) // see takeover.go
 		rejected, err := e.export(ctx, e.identity, chunk, at)
-		for _, p := range chunk {
-			if p.series.rejected = rejected == len(chunk); !p.series.rejected {
-				p.series.offered = p.values
+		e.store.update(chunk, func(p point) {
+			if p.series.rejected = rejected.points == len(chunk); p.series.rejected {
+				p.series.setOffered(p.offered)
 			}
-			if err == nil && rejected == 0 {
+			if err == nil && rejected.points == 0 {
 				p.series.acknowledge(p.values)
+				p.series.isDormant = false
 			}
-		}
+		})
+		e.status.reportRejection(rejected)
 		if err != nil {
 			return false, err
 		}
-		anyRejected = anyRejected || rejected > 0
+		anyRejected = anyRejected || rejected.points > 0
 	}
 	return anyRejected, nil
 }
 
-// export sends up to pointsPerRequest points, and reports those that Quipu rejects. It is always safe to repeat.
-func (e *Exporter) export(ctx context.Context, id identity, points []point, at time.Time) (rejected int, err error) {
+// rejection describes the points of an export that Quipu has not counted.
+type rejection struct {
+	points  int
+	message string
+}
+
+// export sends up to pointsPerRequest points. It is always safe to repeat.
+func (e *Exporter) export(ctx context.Context, id identity, points []point, at time.Time) (rejection, error) {
 	response, err := e.send(ctx, id.Tenant, encodePoints(id, points, at))
 	if err != nil {
-		return 0, fmt.Errorf("export to tenant %q: %w", id.Tenant, err)
+		return rejection{}, fmt.Errorf("export to tenant %q: %w", id.Tenant, err)
 	}
 	partial := response.GetPartialSuccess()
-	if rejected = int(partial.GetRejectedDataPoints()); rejected > 0 {
-		e.status.rejected.Add(float64(rejected))
-		e.status.report(rejectionFailure, errors.New(partial.GetErrorMessage()))
-	}
-	return rejected, nil
+	return rejection{int(partial.GetRejectedDataPoints()), partial.GetErrorMessage()}, nil
 }
 
 // send makes one OTLP/HTTP request, with the client's retries. See https://opentelemetry.io/docs/specs/otlp/.

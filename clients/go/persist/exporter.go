@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"log/slog"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -48,6 +49,10 @@ type Config struct {
 	Dir string
 	// Registry holds the metrics (default [prometheus.DefaultRegisterer]).
 	Registry *prometheus.Registry
+	// OwnMetrics names const metrics that count in this process, so that the first value of each series counts in full.
+	// Otherwise, a series without a creation time may be the total of something else, such as a database, and only its
+	// growth counts. The metrics of OpenTelemetry's Prometheus exporter need not be listed.
+	OwnMetrics []string
 	// Interval is the time between exports (default 5s, at most 1m). Each one runs all collectors of the registry.
 	Interval time.Duration
 	// CloseTimeout limits [Exporter.Close] (default 10s).
@@ -96,8 +101,8 @@ type Exporter struct {
 	store    *store
 	status   *status
 
-	gatherTurn  chan struct{}               // is held across a Gather of the registry and its mirror
-	restoration atomic.Pointer[restoration] // nil until the node is restored
+	gatherTurn chan struct{} // is held across a Gather of the registry and its mirror
+	isScraped  atomic.Bool   // Gather has been called
 
 	wake      chan struct{} // asks exportLoop for a round
 	roundMu   sync.Mutex
@@ -134,25 +139,26 @@ func Start(config Config) (*Exporter, error) {
 		config: config,
 		identity: identity{
 			Version: formatVersion, Tenant: config.Client.Tenant(),
-			Service: config.Service, Node: config.Node, Instance: rand.Text(),
+			Service: config.Service, Node: config.Node, Instance: rand.Text(), Boot: bootID(),
 		},
 		status:     newStatus(cmp.Or(config.Logger, slog.Default())),
 		gatherTurn: make(chan struct{}, 1),
 		wake:       make(chan struct{}, 1),
 		nextRound:  make(chan struct{}),
 	}
-	registerer := prometheus.DefaultRegisterer
+	registry := prometheus.DefaultRegisterer
 	if config.Registry != nil {
-		registerer = config.Registry
+		registry = config.Registry
 	}
-	if e.store, err = storeOf(registerer); err != nil {
+	if e.store, err = storeOf(registry); err != nil {
 		return nil, err
 	}
 	if err := e.store.open(config.Dir, e.identity); err != nil {
 		return nil, err
 	}
+	e.store.ownMetrics = slices.Clone(config.OwnMetrics)
 	e.status.hidden.Store(config.Node != "")
-	registerer.MustRegister(e.status.errors, e.status.rejected, e.status.exported)
+	e.store.registry.MustRegister(e.status.errors, e.status.rejected, e.status.exported)
 	e.maintain()
 
 	ctx, stop := context.WithCancel(context.Background())
@@ -177,7 +183,7 @@ func (e *Exporter) shutDown() error {
 	e.loops.Wait()
 	ctx, cancel := context.WithTimeout(context.Background(), e.config.CloseTimeout)
 	defer cancel()
-	_, gatherErr := e.gather(ctx, e.config.CloseTimeout/2)
+	gatherErr := e.gather(ctx, e.config.CloseTimeout/2, new(gathered))
 	_, rejected, err := e.exportOwn(ctx, false /* all */)
 	if err == nil {
 		err = e.takeOver(ctx)
@@ -197,7 +203,7 @@ func (e *Exporter) gatherLoop(ctx context.Context) {
 	ticker := time.NewTicker(e.config.Interval)
 	defer ticker.Stop()
 	for first := true; ; first = false {
-		if _, err := e.gather(ctx, maxGatherTime); ctx.Err() == nil {
+		if err := e.gather(ctx, maxGatherTime, new(gathered)); ctx.Err() == nil {
 			e.status.report(skipFailure, err)
 		}
 		e.requestRound()
@@ -207,7 +213,7 @@ func (e *Exporter) gatherLoop(ctx context.Context) {
 			return
 		}
 		e.maintain()
-		if _, vectors := e.store.contents(); first && len(vectors) == 0 {
+		if first && len(e.store.allVectors()) == 0 && !e.store.logsCopies.Load() {
 			e.status.logger.Warn("the registry has no persistent metrics; if they are in another, set Config.Registry")
 		}
 	}
@@ -221,30 +227,32 @@ func (e *Exporter) maintain() {
 
 var errCollectorHangs = errors.New("a collector of the registry did not finish in time")
 
-// gather is like the registry's Gather, and mirrors its result. A collector cannot be interrupted,
+// gather stores the result of the registry's Gather in g, and mirrors it. A collector cannot be interrupted,
 // so after the timeout, gather leaves it running and discards its result.
-func (e *Exporter) gather(ctx context.Context, timeout time.Duration) ([]*dto.MetricFamily, error) {
+func (e *Exporter) gather(ctx context.Context, timeout time.Duration, g *gathered) error {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	select {
 	case e.gatherTurn <- struct{}{}:
 		defer func() { <-e.gatherTurn }()
 	case <-ctx.Done():
-		return nil, errCollectorHangs
+		return errCollectorHangs
 	}
 	var families []*dto.MetricFamily
 	var err error
 	start, done := time.Now(), make(chan struct{})
 	go func() {
 		defer close(done)
-		families, err = e.store.registry.Gather() // returns all that it can, even with an error
+		families, err = e.store.gather() // returns all that it can, even with an error
 	}()
 	select {
 	case <-done:
-		e.status.report(skipFailure, e.store.mirror(families, start))
-		return families, err
+		g.families = families
+		e.status.reportMirror(e.store.mirror(g, start))
+		e.store.free(err == nil)
+		return err
 	case <-ctx.Done():
-		return nil, errCollectorHangs
+		return errCollectorHangs
 	}
 }
 
@@ -279,8 +287,9 @@ func (e *Exporter) exportLoop(ctx context.Context) {
 	}
 }
 
-// round exports the store and the files of dead processes, and then restores the node if that is still necessary.
+// round exports the store and the files of dead processes, and then reads the totals that are still needed.
 func (e *Exporter) round(ctx context.Context) (failure, error) {
+	isScraped := e.isScraped.Load() // before the takeover, which must find the file of a process that ended before it
 	refresh := time.Since(e.refreshed) >= refreshInterval
 	points, _, err := e.exportOwn(ctx, refresh)
 	if err != nil {
@@ -292,8 +301,8 @@ func (e *Exporter) round(ctx context.Context) (failure, error) {
 	if err := e.takeOver(ctx); err != nil {
 		return exportFailure, err
 	}
-	if e.config.Node != "" && e.restoration.Load() == nil {
-		return restoreFailure, e.restore(ctx, points)
+	if e.config.Node != "" {
+		return restoreFailure, e.restore(ctx, points, isScraped)
 	}
 	return failure{}, nil
 }
@@ -301,20 +310,25 @@ func (e *Exporter) round(ctx context.Context) (failure, error) {
 // Gather implements [prometheus.Gatherer]. Without Config.Node, it returns what the registry does.
 //
 // With Config.Node, counters, histograms and summaries continue from the node's earlier runs, and have no creation
-// times. They are omitted until those totals have been read from Quipu. Gather waits up to a second for Quipu to
-// acknowledge the values that it returns. Native histograms and metrics without a creation time, such as const
-// metrics, keep their own values.
+// times. The first call reads those totals from Quipu, and they are omitted until that has succeeded. Gather waits up
+// to a second for that, and for Quipu to acknowledge the values that it returns. Native histograms and external totals
+// without a creation time keep their own values; see Config.OwnMetrics.
 func (e *Exporter) Gather() ([]*dto.MetricFamily, error) {
 	if e.config.Node == "" {
-		return e.store.registry.Gather()
+		return e.store.gather()
 	}
+	e.isScraped.Store(true)
 	budget := maxScrapeWait
-	if e.restoration.Load() == nil {
+	if !e.store.isRestored() {
 		budget -= e.awaitRound(budget)
 	}
-	view := newView(e.store, e.restoration.Load())
-	families, err := e.gather(context.Background(), maxGatherTime)
-	families = view.apply(families)
+	e.store.populate() // a vector may have been registered since the last read
+	g := &gathered{restorable: make(map[*dto.Metric]*series)}
+	err := e.gather(context.Background(), maxGatherTime, g)
+	if g.lacksBase(e.store) {
+		budget -= e.awaitRound(budget)
+	}
+	families := g.view(e.store)
 	e.awaitRound(budget)
 	return families, err
 }

@@ -7,12 +7,14 @@ package persist
 //	| 8      | 4           | 4          | multiple of 8       | 8 per word | 8       |
 //	+--------+-------------+------------+---------------------+------------+---------+
 //
-// The text of the first record is an identity, and its words are timeWord and seriesWord. Each further record has the
-// description and the block of a series.
+// The text of the first record is an identity, and its words are timeWord and seriesWord. The rest of the file consists
+// of slots, each of which is zero or holds two records. The first has the description and the block of a series. The
+// second has offeredText, and the highest values of that series that Quipu may have accepted; see takeover.go.
+// Release 0.1.0 writes only the first, and skips the second.
 //
-// Only the words ever change, so the checksum covers everything before them. It comes after them, so that damage to
-// any large range that includes the words also fails the check. After a damaged record, a reader looks for the next
-// marker. A label value cannot imitate the marker, which is not valid UTF-8.
+// While a slot is in use, only the words change, so the checksum covers everything before them. It comes after them, so
+// that damage to any large range that includes the words also fails the check. After a damaged record, a reader looks
+// for the next marker. A label value cannot imitate the marker, which is not valid UTF-8.
 //
 // Nothing is synced. After a power loss, each page may be old, or zero. Quipu ignores old values.
 
@@ -26,6 +28,7 @@ import (
 	"os"
 	"path/filepath"
 	"runtime"
+	"strings"
 	"sync/atomic"
 	"time"
 	"unsafe"
@@ -41,7 +44,11 @@ const (
 	wordBytes     = 8
 	preambleBytes = len(marker) + 8
 
-	maxFileBytes = 64 << 20
+	offeredText = `"offered"` // unlike a description, not an object
+
+	// slotAlignment rounds up the size of a slot, so that a freed one also fits series with slightly longer labels.
+	slotAlignment = 64
+	maxFileBytes  = 64 << 20
 	// reserveBytes is the step in which a file grows.
 	reserveBytes = 64 << 10
 )
@@ -49,7 +56,7 @@ const (
 // The words of the first record.
 const (
 	timeWord   = iota // when the process was last known to run, in Unix nanoseconds
-	seriesWord        // the number of further records
+	seriesWord        // the number of series
 	identityWords
 )
 
@@ -58,7 +65,17 @@ type identity struct {
 	Version               int
 	Tenant, Service, Node string
 	Instance              string // random; OTLP's service.instance.id
+	Boot                  string `json:",omitempty"` // see bootID
 }
+
+// bootID identifies the current run of the kernel. It is empty except on Linux.
+func bootID() string {
+	id, _ := os.ReadFile("/proc/sys/kernel/random/boot_id")
+	return strings.TrimSpace(string(id))
+}
+
+// slot is a range of a file, in bytes.
+type slot struct{ at, size int }
 
 // file is the file of this process. It is not safe for concurrent use, but its blocks are.
 type file struct {
@@ -69,6 +86,7 @@ type file struct {
 	used, reserved int // bytes of data
 	series         int
 	header         []atomic.Uint64 // the words of the first record
+	freeSlots      map[int][]slot  // by size
 }
 
 // createFile creates a locked file in dir. The file gets its name when it is complete. Until then,
@@ -78,7 +96,7 @@ func createFile(dir string, id identity) (_ *file, err error) {
 		return nil, err
 	}
 	name := filepath.Join(dir, rand.Text())
-	f := &file{path: name + tempSuffix}
+	f := &file{path: name + tempSuffix, freeSlots: make(map[int][]slot)}
 	if f.fd, err = os.OpenFile(f.path, os.O_RDWR|os.O_CREATE|os.O_EXCL, 0o600); err != nil {
 		return nil, err
 	}
@@ -99,9 +117,11 @@ func createFile(dir string, id identity) (_ *file, err error) {
 	if err != nil {
 		return nil, err
 	}
-	if f.header, err = f.appendRecord(text, identityWords); err != nil {
+	first, err := f.allocate(recordBytes(len(text), identityWords))
+	if err != nil {
 		return nil, err
 	}
+	f.header = f.writeRecord(first.at, text, identityWords)
 	if err := os.Rename(f.path, name+fileSuffix); err != nil {
 		return nil, err
 	}
@@ -111,28 +131,53 @@ func createFile(dir string, id identity) (_ *file, err error) {
 
 func (f *file) setTime(t time.Time) { f.header[timeWord].Store(uint64(t.UnixNano())) }
 
-// appendSeries returns a new block. If the process dies during the call, the file lacks the series, and is not damaged.
-func (f *file) appendSeries(text []byte, words int) (*block, error) {
-	w, err := f.appendRecord(text, words)
+// addSeries returns a new block. If the process dies during the call, the file lacks the series, and is not damaged.
+func (f *file) addSeries(text []byte, words int) (*block, error) {
+	firstBytes, offeredWords := recordBytes(len(text), words), words-sumWord
+	s, err := f.allocate(firstBytes + recordBytes(len(offeredText), offeredWords))
 	if err != nil {
 		return nil, err
 	}
+	b := &block{file: f, slot: s}
+	b.offered = f.writeRecord(s.at+firstBytes, []byte(offeredText), offeredWords)
+	b.words = f.writeRecord(s.at, text, words)
 	f.series++
 	f.header[seriesWord].Store(uint64(f.series))
-	return &block{words: w, file: f}, nil
+	return b, nil
 }
 
-// appendRecord returns the words of a new record, which are 0.
-func (f *file) appendRecord(text []byte, words int) ([]atomic.Uint64, error) {
-	record, wordsAt := encodeRecord(text, words)
-	if err := f.reserve(f.used + len(record)); err != nil {
-		return nil, err
-	}
-	copy(f.data[f.used:], record)
-	first := (*atomic.Uint64)(unsafe.Pointer(&f.data[f.used+wordsAt]))
-	f.used += len(record)
-	return unsafe.Slice(first, words), nil
+// removeSeries is the reverse of addSeries. If the process dies during the call, the file is not damaged either.
+func (f *file) removeSeries(b *block) {
+	f.series--
+	f.header[seriesWord].Store(uint64(f.series))
+	f.word(b.slot.at).Store(0) // the marker, so that no reader sees some of the values cleared
+	clear(f.data[b.slot.at:][:b.slot.size])
+	f.freeSlots[b.slot.size] = append(f.freeSlots[b.slot.size], b.slot)
 }
+
+// allocate returns a slot of at least size bytes, which are 0.
+func (f *file) allocate(size int) (slot, error) {
+	size = (size + slotAlignment - 1) / slotAlignment * slotAlignment
+	if free := f.freeSlots[size]; len(free) > 0 {
+		f.freeSlots[size] = free[:len(free)-1]
+		return free[len(free)-1], nil
+	}
+	if err := f.reserve(f.used + size); err != nil {
+		return slot{}, err
+	}
+	s := slot{f.used, size}
+	f.used += size
+	return s, nil
+}
+
+// writeRecord returns the words of a new record, which are 0.
+func (f *file) writeRecord(at int, text []byte, words int) []atomic.Uint64 {
+	record, wordsAt := encodeRecord(text, words)
+	copy(f.data[at:], record)
+	return unsafe.Slice(f.word(at+wordsAt), words)
+}
+
+func (f *file) word(at int) *atomic.Uint64 { return (*atomic.Uint64)(unsafe.Pointer(&f.data[at])) }
 
 // reserve makes the file at least size bytes long. It writes zeros, so that a full disk causes an
 // error now. With a sparse file, it would cause SIGBUS in an increment.
@@ -177,6 +222,11 @@ func layout(textBytes, words int64) (wordsAt, checksumAt int64) {
 	return wordsAt, wordsAt + words*wordBytes
 }
 
+func recordBytes(textBytes, words int) int {
+	_, checksumAt := layout(int64(textBytes), int64(words))
+	return int(checksumAt) + wordBytes
+}
+
 // encodeRecord returns a record whose words are 0, and their position.
 func encodeRecord(text []byte, words int) ([]byte, int) {
 	wordsAt, checksumAt := layout(int64(len(text)), int64(words))
@@ -217,6 +267,8 @@ type fileContents struct {
 	pending []point // the intact series whose values Quipu has not acknowledged
 	used    int     // the end of the last intact record
 	damage  error   // not nil if something was skipped
+	// hasOffered is true if point.offered is reliable. See takeover.go.
+	hasOffered bool
 }
 
 // decodeFile reads as much of a file as is intact. It fails only for a file of another version.
@@ -231,6 +283,7 @@ func decodeFile(data []byte) (*fileContents, error) {
 		return &fileContents{damage: errors.New("its first record is damaged, so none of it can be used")}, nil
 	}
 	c.used, c.time = size, int64(header[timeWord].Load())
+	c.hasOffered = c.Boot != "" && c.Boot == bootID()
 	var intact uint64
 	for at := size; at < len(data); at += max(size, wordBytes) {
 		var d description
@@ -242,14 +295,35 @@ func decodeFile(data []byte) (*fileContents, error) {
 		if !v.canFollow(zeroValues(&d), d.Kind) {
 			continue
 		}
+		p := point{description: &d, values: v}
+		offeredSize := p.decodeOffered(data, at+size)
+		c.hasOffered = c.hasOffered && offeredSize > 0
+		size += offeredSize
 		c.used, c.time = at+size, max(c.time, d.Start)
 		intact++
 		if !b.hasAcknowledged(v) {
-			c.pending = append(c.pending, point{description: &d, values: v})
+			c.pending = append(c.pending, p)
 		}
 	}
 	if written := header[seriesWord].Load(); intact < written {
 		c.damage = fmt.Errorf("only %d of its %d series are intact", intact, written)
+		c.hasOffered = false
 	}
 	return c, nil
+}
+
+// decodeOffered decodes the second record of a slot, and returns its size. That is 0 if it is missing or damaged.
+func (p *point) decodeOffered(data []byte, at int) (size int) {
+	var text json.RawMessage
+	words, size := decodeRecord(data[at:], &text)
+	if string(text) != offeredText || len(words) != p.description.words()-sumWord {
+		return 0
+	}
+	p.offered = loadValues(words)
+	if !p.offered.canFollow(zeroValues(p.description), p.Kind) || !p.canFollow(p.offered, p.Kind) {
+		return 0
+	}
+	wordsAt, _ := layout(int64(len(text)), int64(len(words)))
+	p.offeredAt = int64(at) + wordsAt
+	return size
 }

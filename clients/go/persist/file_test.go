@@ -18,16 +18,24 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 )
 
-var testIdentity = identity{Version: formatVersion, Tenant: "t", Service: "shop", Node: "web1", Instance: "1"}
+var testIdentity = identity{
+	Version: formatVersion, Tenant: "t", Service: "shop", Node: "web1", Instance: "1", Boot: bootID(),
+}
+
+type testFactory struct {
+	Factory
+	store *store
+}
 
 // newFactory returns a factory whose store is not open yet.
-func newFactory(t testing.TB) Factory {
-	f := With(prometheus.NewRegistry())
+func newFactory(t testing.TB) testFactory {
+	registry := prometheus.NewRegistry()
+	f := testFactory{With(registry), mustStoreOf(registry)}
 	t.Cleanup(f.store.close)
 	return f
 }
 
-func mustOpen(t testing.TB, f Factory) {
+func mustOpen(t testing.TB, f testFactory) {
 	t.Helper()
 	if err := f.store.open(t.TempDir(), testIdentity); err != nil {
 		t.Fatal(err)
@@ -37,7 +45,7 @@ func mustOpen(t testing.TB, f Factory) {
 	}
 }
 
-func readFile(t testing.TB, f Factory) []byte {
+func readFile(t testing.TB, f testFactory) []byte {
 	t.Helper()
 	data, err := os.ReadFile(f.store.ownPath())
 	if err != nil {
@@ -65,7 +73,7 @@ func mustDecode(t testing.TB, data []byte) (_ map[string]float64, damage error) 
 }
 
 // checkFile checks what the next process would find if this one died now.
-func checkFile(t *testing.T, f Factory, want map[string]float64) {
+func checkFile(t *testing.T, f testFactory, want map[string]float64) {
 	t.Helper()
 	if got, damage := mustDecode(t, readFile(t, f)); damage != nil || !reflect.DeepEqual(got, want) {
 		t.Fatalf("the file has %v (damage: %v), want %v", got, damage, want)
@@ -230,7 +238,8 @@ func TestSeriesLimit(t *testing.T) {
 	f.NewCounter(prometheus.CounterOpts{Name: "a_total"}).Inc()
 	f.NewCounter(prometheus.CounterOpts{Name: "b_total"}).Inc()
 	families, _ := f.store.registry.Gather()
-	if err := f.store.mirror(families, time.Now()); err == nil || !strings.Contains(err.Error(), "b_total exceeds") {
+	err := f.store.mirror(&gathered{families: families}, time.Now()).refused
+	if err == nil || !strings.Contains(err.Error(), "b_total exceeds") {
 		t.Errorf("mirror returned %v", err)
 	}
 	checkFile(t, f, map[string]float64{"a_total": 1})

@@ -5,6 +5,7 @@ package persist
 
 import (
 	"math"
+	"slices"
 	"strings"
 	"time"
 
@@ -14,34 +15,50 @@ import (
 	"github.com/quipudb/quipu/clients/go/persist/internal/process"
 )
 
-// predatesProcess reports whether a creation time is zero, or from before this process.
-func predatesProcess(created time.Time) bool {
+// predates reports whether a creation time is zero, or before a time that this process has taken.
+func predates(created, t time.Time) bool {
 	// The second condition allows for a wall clock that has been set back.
-	return created.Before(process.Start) && time.Since(created) > time.Since(process.Start)
+	return created.Before(t) && time.Since(created) > time.Since(t)
 }
 
-// original is the state of a metric that a Factory did not make.
+// original is the state of a metric that is not persistent.
 type original struct {
 	sample
 	created time.Time // zero if the metric does not say
-	read    time.Time // when the Gather began
+	read    time.Time // when the last Gather that had it began
+
+	isExternal  bool // it may be the total of something that outlives the process
+	isDeletable bool // it was created between two Gathers, as the series of a vector are
 }
 
-// mirror adds the growth of the gathered metrics to the store. It returns the last error of a series that the store
-// refused. The Gather must have begun at the given time, and after the previous call. Older values look like a reset.
-func (st *store) mirror(families []*dto.MetricFamily, read time.Time) (refused error) {
-	for _, family := range families {
+// mirrorResult holds the findings of store.mirror.
+type mirrorResult struct {
+	refused error // the last error of a series that the store has refused
+	// Each metric appears at most once per process in these lists.
+	copied  []string // the metrics that count in this process, if store.logsCopies is set
+	dropped []string // those with a baseline for a series that appeared after the first Gather
+}
+
+// mirror adds the growth of the gathered metrics to the store, and fills in g.restorable unless it is nil. The Gather
+// must have begun at the given time, and after the previous call. Older values look like a reset.
+func (st *store) mirror(g *gathered, read time.Time) (result mirrorResult) {
+	for _, family := range g.families {
 		k, ok := kindOf(family)
 		if !ok {
 			continue
 		}
 		for _, m := range family.Metric {
-			if err := st.mirrorMetric(family.GetName(), k, m, read); err != nil {
-				refused = err
+			s := st.seriesOf(createdOf(m))
+			if s == nil {
+				s = st.mirrorMetric(family.GetName(), k, m, read, &result)
+			}
+			if g.restorable != nil && s != nil && s.restorable {
+				g.restorable[m] = s
 			}
 		}
 	}
-	return refused
+	st.lastGather = read
+	return result
 }
 
 // kindOf reports whether a family is exported, and as what.
@@ -60,33 +77,75 @@ func kindOf(family *dto.MetricFamily) (_ kind, ok bool) {
 	return "", false
 }
 
-func (st *store) mirrorMetric(name string, k kind, m *dto.Metric, read time.Time) error {
-	created := createdOf(m)
-	if st.isPersistent(created) {
-		return nil
-	}
-	current, bounds := readOriginal(k, m)
-	current.read = read
+// mirrorMetric returns the series that follows m, or nil.
+func (st *store) mirrorMetric(name string, k kind, m *dto.Metric, read time.Time, result *mirrorResult) *series {
+	current, bounds := readSample(k, m)
 	if k == counterKind && (current.sum < 0 || math.IsNaN(current.sum) || math.IsInf(current.sum, 0)) {
 		return nil // its collector has no value at the moment
 	}
-	s := st.find(name, m.Label)
-	if s == nil || s.created != nil || !s.hasShape(k, bounds) {
-		s = st.newSeries(k, bounds)
-		// A metric without a creation time may report the total of something that outlives the process.
-		// The count of a native histogram must agree with its native buckets, which Quipu does not keep.
-		isNative := m.Histogram != nil && m.Histogram.Schema != nil
-		s.restorable = created != nil && !isNative
-		if predatesProcess(current.created) {
-			s.original = current // an earlier run may have counted this much
-		}
-		if err := st.add(s, name, m.Label); err != nil {
-			return err
-		}
+	var created time.Time
+	if timestamp := createdOf(m); timestamp != nil {
+		created = timestamp.AsTime()
 	}
-	s.follow(current)
-	return nil
+	s := st.find(name, m.Label)
+	if s == nil || !s.isCopy || !s.hasShape(k, bounds) {
+		previous := s
+		s = st.newSeries(k, bounds)
+		s.isCopy = true
+		s.original = original{sample: current, created: created, read: read}
+		s.original.isExternal = predates(created, process.Start) && !st.isOwn(name, m)
+		s.original.isDeletable = !st.lastGather.IsZero() && !predates(created, st.lastGather)
+		// An external total without a creation time would look new after each restart, so it keeps its own value.
+		// The count of a native histogram must agree with its native buckets, which Quipu does not keep.
+		s.restorable = (!created.IsZero() || !s.original.isExternal) && !isNative(m)
+		st.mu.Lock()
+		err := st.add(s, name, m.Label)
+		st.mu.Unlock()
+		if err != nil {
+			result.refused = err
+			return nil
+		}
+		st.startCopy(s, previous, result)
+	}
+	if f := s.family; !f.loggedCopy && !s.original.isExternal && st.logsCopies.Load() {
+		f.loggedCopy = true
+		result.copied = append(result.copied, name)
+	}
+	s.follow(current, created, read)
+	return s
 }
+
+// isOwn reports whether a metric counts in this process, although it may have no creation time.
+func (st *store) isOwn(name string, m *dto.Metric) bool {
+	// OpenTelemetry's Prometheus exporter adds this label to the metrics of the process's SDK.
+	isScope := func(l *dto.LabelPair) bool { return l.GetName() == "otel_scope_name" }
+	return slices.Contains(st.ownMetrics, name) || slices.ContainsFunc(m.Label, isScope)
+}
+
+// startCopy decides how much of the first value of a new series counts. It lowers s.original by that much, so that
+// follow adds it. previous is the series that had the same name and labels, or nil.
+func (st *store) startCopy(s, previous *series, result *mirrorResult) {
+	o := &s.original
+	if previous != nil && previous.isCopy && previous.Kind == s.Kind {
+		// The buckets have changed. The count and the sum continue, and their growth goes to the bucket +Inf.
+		cumulative := slices.Clone(o.cumulative)
+		cumulative[len(cumulative)-1] = previous.original.count()
+		*o = previous.original
+		o.cumulative = cumulative
+		return
+	}
+	mayHaveReturned := !o.created.IsZero() && !o.isDeletable && st.hasFreed(s.Name)
+	if !o.isExternal && !mayHaveReturned {
+		o.sample = sample{}
+		return
+	}
+	if !st.lastGather.IsZero() && (o.sum != 0 || o.count() != 0) && !s.family.loggedBaseline {
+		s.family.loggedBaseline = true
+		result.dropped = append(result.dropped, s.family.name)
+	}
+}
+
+func isNative(m *dto.Metric) bool { return m.Histogram != nil && m.Histogram.Schema != nil }
 
 func createdOf(m *dto.Metric) *timestamppb.Timestamp {
 	switch {
@@ -98,56 +157,35 @@ func createdOf(m *dto.Metric) *timestamppb.Timestamp {
 	return m.GetSummary().GetCreatedTimestamp()
 }
 
-func readOriginal(k kind, m *dto.Metric) (o original, bounds []float64) {
-	if created := createdOf(m); created != nil {
-		o.created = created.AsTime()
-	}
+// readSample returns the value of m, and the finite bounds of a histogram.
+func readSample(k kind, m *dto.Metric) (s sample, bounds []float64) {
 	switch k {
 	case counterKind:
-		o.sample = sample{m.GetCounter().GetValue(), []uint64{0}}
+		s = sample{m.GetCounter().GetValue(), []uint64{0}}
 	case summaryKind:
-		o.sample = sample{m.GetSummary().GetSampleSum(), []uint64{m.GetSummary().GetSampleCount()}}
+		s = sample{m.GetSummary().GetSampleSum(), []uint64{m.GetSummary().GetSampleCount()}}
 	case histogramKind:
 		h := m.GetHistogram()
 		for _, b := range h.GetBucket() {
 			if !math.IsInf(b.GetUpperBound(), 1) {
 				bounds = append(bounds, b.GetUpperBound())
-				o.cumulative = append(o.cumulative, b.GetCumulativeCount())
+				s.cumulative = append(s.cumulative, b.GetCumulativeCount())
 			}
 		}
-		o.sum, o.cumulative = h.GetSampleSum(), append(o.cumulative, h.GetSampleCount())
+		s.sum, s.cumulative = h.GetSampleSum(), append(s.cumulative, h.GetSampleCount())
 	}
-	return o, bounds
-}
-
-// restartedSince reports whether o has started again from 0, as after a deletion from its vector.
-func (o original) restartedSince(previous original, k kind) bool {
-	fell := o.count() < previous.count() || k == counterKind && o.sum < previous.sum
-	// A creation time that is computed from an uptime changes at each Gather, but stays in the past.
-	recreated := !o.created.Equal(previous.created) && !o.created.Before(previous.read)
-	return fell || recreated
+	return s, bounds
 }
 
 // follow adds the growth of the original since the previous call.
-func (s *series) follow(current original) {
-	previous := s.original
-	s.original = current
-	if previous.cumulative == nil || current.restartedSince(previous, s.Kind) {
-		previous.sample = sample{cumulative: make([]uint64, len(current.cumulative))}
+func (s *series) follow(current sample, created, read time.Time) {
+	o := &s.original
+	fell := o.cumulative != nil && current.count() < o.count() || s.Kind == counterKind && current.sum < o.sum
+	// A creation time that is computed from an uptime changes at each Gather, but stays in the past.
+	recreated := !created.Equal(o.created) && !created.Before(o.read)
+	if fell || recreated { // it has started again from 0, as after a deletion from its vector
+		o.sample = sample{}
 	}
-	if s.Kind == counterKind {
-		s.addValue(current.sum - previous.sum)
-		return
-	}
-	s.addSum(current.sum - previous.sum)
-	// A custom collector can read its buckets at different moments. The count then decides.
-	observations := current.count() - previous.count()
-	var added uint64
-	for i, n := range current.cumulative {
-		growth := min(n-min(n, previous.cumulative[i]), observations)
-		if growth > added {
-			s.addCount(i, growth-added)
-			added = growth
-		}
-	}
+	s.addGrowth(o.sample, current)
+	o.sample, o.created, o.read = current, created, read
 }

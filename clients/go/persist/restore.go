@@ -1,44 +1,79 @@
 package persist
 
+// With Config.Node, /metrics shows each series' total in Quipu, plus its growth since that total was read.
+//
+// The totals are read at the first scrape. Until then, a previous process with the same name may still be counting and
+// be scraped. They are also read once after Start, but only to create the stored series in their vectors, from which
+// the service can then delete them.
+//
+// Memory must not grow with the series that a service has ever had. So the totals of a large metric are not kept, and
+// nothing is kept of a freed series. A new series of such a metric has its total read on its own.
+
 import (
-	"cmp"
 	"context"
 	"fmt"
-	"math"
 	"net/http"
 	"net/url"
 	"slices"
-	"strconv"
 	"strings"
 
+	"github.com/quipudb/quipu/clients/go/client"
 	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/clients/go/transport"
 )
 
-// restoration relates the values of this process to its node's totals in Quipu, as of one moment. It is immutable.
+const (
+	// maxShownUnused is the most stored series that a metric can have without being large.
+	maxShownUnused = 1000
+	// namesPerRead keeps even the longest names within the limit for an atomic batch on a table store.
+	namesPerRead = 500
+)
+
+// restoration is the result of reading all totals of the node. It is immutable.
 type restoration struct {
-	totals map[string]*total   // by description.key
-	byName map[string][]*total // in the order of Quipu's response
-	// included holds the values of this process that are part of the totals.
-	included map[*series]sample
+	totals    totals          // without the large metrics
+	isLarge   map[string]bool // by Quipu's name
+	forScrape bool            // it was read after the first scrape began
 }
 
-// total is what Quipu has counted in one series of a node, in all runs.
-type total struct {
-	labels  []quipu.Label // without job and instance
-	sum     quipu.Decimal // of a counter, its value
-	count   uint64
-	buckets []bucket // sorted
-}
-
-type bucket struct {
-	bound      float64
-	cumulative uint64
-}
-
-// restore reads the node's totals. Quipu must have acknowledged exactly the given points of this
+// restore reads the totals that are still needed. Quipu must have acknowledged exactly the given points of this
 // process, and no other export may be in progress.
-func (e *Exporter) restore(ctx context.Context, exported []point) error {
+func (e *Exporter) restore(ctx context.Context, exported []point, isScraped bool) error {
+	exported = slices.DeleteFunc(exported, func(p point) bool { return !p.series.restorable })
+	if e.store.isRestored() {
+		exported = slices.DeleteFunc(exported, func(p point) bool { return e.store.baseOf(p.series) != nil })
+		found, err := e.readTotalsOf(ctx, exported)
+		if err != nil {
+			return err
+		}
+		return e.store.setBases(exported, found)
+	}
+	if !isScraped && e.store.restoration.Load() != nil {
+		return nil
+	}
+
+	all, err := e.readAllTotals(ctx)
+	if err != nil {
+		return err
+	}
+	var missing error
+	if isScraped {
+		missing = e.store.setBases(exported, all)
+		e.status.hidden.Store(false)
+	}
+	r := &restoration{totals: all, isLarge: make(map[string]bool), forScrape: isScraped}
+	for name := range all {
+		if len(all[name]) > maxShownUnused {
+			r.isLarge[name] = true
+			delete(all, name)
+		}
+	}
+	e.store.restoration.Store(r)
+	e.store.populate()
+	return missing
+}
+
+func (e *Exporter) readAllTotals(ctx context.Context) (totals, error) {
 	var text transport.Text
 	err := e.config.Client.Transport().Do(ctx, transport.Request{
 		Method:    http.MethodGet,
@@ -48,134 +83,92 @@ func (e *Exporter) restore(ctx context.Context, exported []point) error {
 		OnFailure: e.status.reportPersisting(ctx, restoreFailure),
 	}, nil, &text)
 	if err != nil {
-		return fmt.Errorf("read the node's totals: %w", err)
+		return nil, fmt.Errorf("read the node's totals: %w", err)
 	}
-	r, err := parseTotals(string(text))
-	if err != nil {
-		return err
+	return parseTotals(string(text))
+}
+
+func (e *Exporter) readTotalsOf(ctx context.Context, points []point) (totals, error) {
+	var reads []client.Op
+	for _, p := range points {
+		for _, name := range counterNames(p.description, e.identity) {
+			reads = append(reads, client.Op{Kind: client.KindGet, Name: name})
+		}
 	}
-	var missing error
-	for _, p := range exported {
-		r.included[p.series] = p.sample(p.Kind)
-		if p.series.restorable && r.totals[p.key()] == nil {
+	found := make(totals)
+	for chunk := range slices.Chunk(reads, namesPerRead) {
+		results, err := e.config.Client.Atomic(ctx, chunk) // unlike Batch, it is never a stale read
+		if err != nil {
+			return nil, fmt.Errorf("read the totals of new series: %w", err)
+		}
+		for i, result := range results {
+			if metric, labels, ok := quipu.ParseSeries(chunk[i].Name); ok && result.Existed {
+				found.add(metric, labels, result.Value)
+			}
+		}
+	}
+	return found, nil
+}
+
+// isRestored reports whether the totals have been read for a scrape.
+func (st *store) isRestored() bool {
+	r := st.restoration.Load()
+	return r != nil && r.forScrape
+}
+
+// setBases records that the totals include the points. It returns an error if Quipu lacks any.
+func (st *store) setBases(points []point, ts totals) (missing error) {
+	for _, p := range points {
+		b := &base{total: ts.find(p.description), included: p.sample(p.Kind)}
+		if b.total == nil {
+			b = &base{total: new(total)}
 			missing = fmt.Errorf("the series %s starts from 0, because Quipu has rejected it, or keeps it with "+
 				"fewer labels: see the labels and the limits in Quipu's OTLP reference", p.key())
 		}
+		p.series.base.Store(b)
 	}
-	e.restoration.Store(r)
-	e.status.hidden.Store(false)
 	return missing
 }
 
-// parseTotals parses a scrape of one node. Prometheus's parser would round the values to floating point.
-func parseTotals(text string) (*restoration, error) {
-	r := &restoration{
-		totals: make(map[string]*total), byName: make(map[string][]*total), included: make(map[*series]sample),
+// baseOf returns nil if the total of s has yet to be read.
+func (st *store) baseOf(s *series) *base {
+	if b := s.base.Load(); b != nil {
+		return b
 	}
-	for line := range strings.Lines(text) {
-		if strings.HasPrefix(line, "#") {
+	r := st.restoration.Load()
+	if r == nil || !r.forScrape || r.isLarge[s.Name] || st.hasFreed(s.Name) {
+		return nil
+	}
+	// The series was created after the read, and this process has had no other with its labels.
+	b := &base{total: r.totals.find(&s.description)}
+	if b.total == nil {
+		b.total = new(total)
+	}
+	s.base.CompareAndSwap(nil, b)
+	return s.base.Load()
+}
+
+// populate creates the series that earlier runs had in the vectors, and that this run has not used. Without them, a
+// rare error would vanish from /metrics until it happens again.
+func (st *store) populate() {
+	r := st.restoration.Load()
+	for _, v := range st.allVectors() {
+		vec := v.persistent.Value()
+		if vec == nil || v.populated.Swap(r) == r {
 			continue
 		}
-		if strings.HasPrefix(line, "quipu_set_items{") {
-			continue // no export causes a set
+		name, _ := translateName(v.name, v.kind)
+		if st.hasFreed(name) {
+			continue // the service may have deleted any of them
 		}
-		space := max(strings.LastIndexByte(line, ' '), 0)
-		metric, labels, ok := quipu.ParseSeries(storedName(line[:space]))
-		value, err := quipu.ParseDecimal(strings.TrimSpace(line[space:]))
-		if !ok || err != nil {
-			return nil, fmt.Errorf("the node's totals contain %.100q, which is not a series and a value", line)
-		}
-		r.add(metric, labels, value)
-	}
-	for _, t := range r.totals {
-		slices.SortFunc(t.buckets, func(a, b bucket) int { return cmp.Compare(a.bound, b.bound) })
-	}
-	return r, nil
-}
-
-// storedName returns the name of the counter behind a series of a scrape. If the name is reserved, as those that start
-// with "quipu_" are, the scrape has it in a label: quipu_counter{name="quipu_jobs_total{job=\"shop\"}"}.
-func storedName(series string) string {
-	label, ok := strings.CutPrefix(series, `quipu_counter{name="`)
-	if !ok {
-		return series
-	}
-	return labelUnescaper.Replace(strings.TrimSuffix(label, `"}`))
-}
-
-// A stored name has no line breaks, so these are its only escapes.
-var labelUnescaper = strings.NewReplacer(`\\`, `\`, `\"`, `"`)
-
-// add adds one line of a scrape to its total. It ignores a line that no export can have caused.
-func (r *restoration) add(metric string, labels []quipu.Label, value quipu.Decimal) {
-	labels = slices.DeleteFunc(labels, func(l quipu.Label) bool { return l.Name == jobLabel || l.Name == instanceLabel })
-	whole := uint64(max(value.Floor(), 0))
-	if strings.HasSuffix(metric, "_total") {
-		r.totalOf(metric, labels).sum = value
-	} else if name, ok := strings.CutSuffix(metric, "_sum"); ok {
-		r.totalOf(name, labels).sum = value
-	} else if name, ok := strings.CutSuffix(metric, "_count"); ok {
-		r.totalOf(name, labels).count = whole
-	} else if name, ok := strings.CutSuffix(metric, "_bucket"); ok {
-		le := slices.IndexFunc(labels, func(l quipu.Label) bool { return l.Name == "le" })
-		if le < 0 {
-			return
-		}
-		if bound, err := strconv.ParseFloat(labels[le].Value, 64); err == nil && !math.IsNaN(bound) {
-			t := r.totalOf(name, slices.Delete(labels, le, le+1))
-			t.buckets = append(t.buckets, bucket{bound, whole})
+		for _, t := range r.totals[name] {
+			pairs, ok := v.labelsOf(t.labels)
+			if !ok || st.find(v.name, pairs) != nil {
+				continue
+			}
+			if m, err := vec.GetMetricWith(v.variableLabels(pairs)); err == nil {
+				st.markDormant(metricOf(m).series)
+			}
 		}
 	}
-}
-
-// totalOf returns the total of a series, which it creates if necessary.
-func (r *restoration) totalOf(name string, labels []quipu.Label) *total {
-	key := (&description{Name: name, Labels: labels}).key()
-	if r.totals[key] == nil {
-		r.totals[key] = &total{labels: labels}
-		r.byName[name] = append(r.byName[name], r.totals[key])
-	}
-	return r.totals[key]
-}
-
-// sample returns t with the given bounds. If an earlier release had other bounds, a new bucket has
-// the observations of the next lower one. Quipu starts a new bucket in the same way.
-func (t *total) sample(bounds []float64) sample {
-	s := sample{sum: t.sum.Float64(), cumulative: make([]uint64, 0, len(bounds)+1)}
-	var below uint64
-	rest := t.buckets
-	for _, bound := range bounds {
-		for ; len(rest) > 0 && rest[0].bound <= bound; rest = rest[1:] {
-			below = rest[0].cumulative
-		}
-		s.cumulative = append(s.cumulative, below)
-	}
-	s.cumulative = append(s.cumulative, t.count)
-	return s
-}
-
-// plus returns t with the growth of a series from included to current. included is the zero sample for a new series.
-func (t *total) plus(bounds []float64, included, current sample) sample {
-	s := t.sample(bounds)
-	for i, n := range current.cumulative {
-		s.cumulative[i] += n
-	}
-	for i, n := range included.cumulative {
-		s.cumulative[i] -= n
-	}
-	s.sum = addGrowth(t.sum, included.sum, current.sum)
-	return s
-}
-
-// addGrowth returns total + (to - from), with Quipu's arithmetic. In floating point, the result could
-// be slightly above what Quipu computes, and the value would then fall at the next restart.
-func addGrowth(total quipu.Decimal, from, to float64) float64 {
-	exactFrom, fromErr := quipu.RoundFloat(from)
-	exactTo, toErr := quipu.RoundFloat(to)
-	growth, growthOK := exactTo.Sub(exactFrom)
-	sum, sumOK := total.Add(growth)
-	if fromErr != nil || toErr != nil || !growthOK || !sumOK {
-		return total.Float64() + (to - from) // Quipu does not count such a value, and reports it
-	}
-	return sum.Float64()
 }

@@ -2,6 +2,7 @@ package persist
 
 import (
 	"context"
+	"errors"
 	"log/slog"
 	"sync"
 	"sync/atomic"
@@ -82,6 +83,26 @@ func (s *status) report(f failure, err error) {
 		logger = logger.With("effect", "/metrics omits counters and histograms until Quipu answers")
 	}
 	logger.Warn(f.message, "reason", f.reason, "error", err)
+}
+
+func (s *status) reportRejection(r rejection) {
+	if r.points > 0 {
+		s.rejected.Add(float64(r.points))
+		s.report(rejectionFailure, errors.New(r.message))
+	}
+}
+
+// reportMirror reports the findings of store.mirror.
+func (s *status) reportMirror(m mirrorResult) {
+	s.report(skipFailure, m.refused)
+	if len(m.copied) > 0 {
+		s.logger.Info("some metrics are only copied at each interval, so a crash loses their latest counts",
+			"metrics", m.copied)
+	}
+	for _, name := range m.dropped {
+		s.logger.Warn("a new series may be an external total, so its first value was not counted; "+
+			"if the metric counts in this process, add it to Config.OwnMetrics", "metric", name)
+	}
 }
 
 // reportPersisting returns a function for the failed attempts of one request. It ignores those of the

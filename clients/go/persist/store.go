@@ -6,15 +6,16 @@ import (
 	"fmt"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
+	"weak"
 
 	"github.com/prometheus/client_golang/prometheus"
 	dto "github.com/prometheus/client_model/go"
 	"google.golang.org/protobuf/types/known/timestamppb"
 )
 
-// maxSeries bounds the memory of a store, which keeps even the series that were deleted from their
-// vectors. By default, Quipu accepts no more streams from a whole tenant.
+// maxSeries bounds the memory of a store. By default, Quipu accepts no more streams from a whole tenant.
 const maxSeries = 1_000_000
 
 // store holds the series of one registry, and keeps them in a file if it can. It is safe for concurrent use.
@@ -24,25 +25,51 @@ type store struct {
 	registry  *prometheus.Registry
 	maxSeries int
 
+	registerMu  sync.Mutex                  // is held while a vector is registered
+	logsCopies  atomic.Bool                 // the user expects metrics to be persistent, so mirror names the others
+	restoration atomic.Pointer[restoration] // the latest, or nil
+
+	// These are guarded by Exporter.gatherTurn.
+	lastGather time.Time // when the last mirrored Gather began; zero before the first
+	ownMetrics []string  // Config.OwnMetrics
+
 	// mu guards the fields below. client_golang holds the lock of a vector when it creates a series, so no vector
 	// may be used while mu is held. Adding to a series does not need mu.
-	mu        sync.Mutex
-	series    []*series                       // only grows
-	bySource  map[string]*series              // by sourceKey
-	creations map[*timestamppb.Timestamp]bool // each series.created
-	claims    map[string]string               // by Quipu's name for a metric, the name in the registry
-	vectors   []*vector                       // only grows
-	dir       string                          // empty until open
-	identity  identity                        // set by open
-	closed    bool                            // the file is unlocked, so it must not grow
-	file      *file                           // nil if there is none
-	fileErr   error                           // why new series stay in memory until the next maintain
-	damage    error                           // a damaged file that maintain has yet to report
+	mu       sync.Mutex
+	series   []*series
+	added    int                                  // how many series the store has ever had
+	bySource map[string]*series                   // by sourceKey
+	families map[string]*family                   // by Quipu's name
+	metrics  map[*timestamppb.Timestamp]metricRef // by metric.created
+	vectors  []*vector
+	dir      string   // empty until open
+	identity identity // set by open
+	closed   bool     // the file is unlocked, so only its counts may change
+	file     *file    // nil if there is none
+	fileErr  error    // why new series stay in memory until the next maintain
+	damage   error    // a damaged file that maintain has yet to report
+}
+
+// family is what a store remembers about all series with one name, including those that it has freed.
+type family struct {
+	name     string // in the registry
+	hasFreed bool   // guarded by store.mu
+	// These are guarded by Exporter.gatherTurn.
+	loggedCopy, loggedBaseline bool
+}
+
+// metricRef refers to a persistent metric without keeping it alive.
+type metricRef struct {
+	metric weak.Pointer[metric]
+	series *series
 }
 
 // storeOf returns the store of a registry. The store is one of the registry's collectors, so that it lives as long as
 // the registry does.
 func storeOf(r prometheus.Registerer) (*store, error) {
+	if r, ok := r.(registerer); ok {
+		return r.store, nil
+	}
 	registry, ok := r.(*prometheus.Registry)
 	if !ok {
 		return nil, fmt.Errorf("persist: the registerer is a %T, not a *prometheus.Registry: "+
@@ -50,8 +77,8 @@ func storeOf(r prometheus.Registerer) (*store, error) {
 	}
 	st := &store{
 		registry: registry, maxSeries: maxSeries,
-		bySource: make(map[string]*series), claims: make(map[string]string),
-		creations: make(map[*timestamppb.Timestamp]bool),
+		bySource: make(map[string]*series), families: make(map[string]*family),
+		metrics: make(map[*timestamppb.Timestamp]metricRef),
 	}
 	err := registry.Register(st)
 	if registered, ok := errors.AsType[prometheus.AlreadyRegisteredError](err); ok {
@@ -62,6 +89,14 @@ func storeOf(r prometheus.Registerer) (*store, error) {
 	return st, err
 }
 
+func mustStoreOf(r prometheus.Registerer) *store {
+	st, err := storeOf(r)
+	if err != nil {
+		panic(err)
+	}
+	return st
+}
+
 var unsavedDesc = prometheus.NewDesc(statusPrefix+"unsaved_series",
 	"Series that are only in memory, so that a crash would lose their latest counts.", nil, nil)
 
@@ -70,6 +105,7 @@ func (st *store) Describe(ch chan<- *prometheus.Desc) { ch <- unsavedDesc }
 
 // Collect implements prometheus.Collector. It adds nothing to a registry that has no Exporter.
 func (st *store) Collect(ch chan<- prometheus.Metric) {
+	st.drainVectors() // without an Exporter, nothing else does
 	st.mu.Lock()
 	opened, unsaved := st.dir != "", len(st.series)
 	if st.file != nil {
@@ -81,26 +117,73 @@ func (st *store) Collect(ch chan<- prometheus.Metric) {
 	}
 }
 
-func (st *store) addVector(v *vector) {
+// addVector returns the persistent replacement for the MetricVec of v.
+func (st *store) addVector(v *vector) *prometheus.MetricVec {
+	vec := prometheus.NewMetricVec(v.desc, func(labelValues ...string) prometheus.Metric {
+		var m prometheus.Metric = new(counter)
+		if v.kind == histogramKind {
+			m = new(histogram)
+		}
+		st.initMetric(metricOf(m), v, prometheus.MakeLabelPairs(v.desc, labelValues))
+		return m
+	})
+	v.persistent = weak.Make(vec)
 	st.mu.Lock()
 	defer st.mu.Unlock()
-	if _, err := st.claim(v.name, v.kind); err == nil { // otherwise mirror reports the error
-		st.vectors = append(st.vectors, v)
+	_, _ = st.claim(v.name, v.kind) // mirror reports the error
+	st.vectors = append(st.vectors, v)
+	return vec
+}
+
+func (st *store) allVectors() []*vector {
+	st.mu.Lock()
+	defer st.mu.Unlock()
+	return slices.Clone(st.vectors)
+}
+
+// gather is the registry's Gather, with all that the vectors have counted so far.
+func (st *store) gather() ([]*dto.MetricFamily, error) {
+	st.drainVectors()
+	return st.registry.Gather()
+}
+
+func (st *store) drainVectors() {
+	for _, v := range st.allVectors() {
+		v.drainOriginal()
 	}
 }
 
-// claim returns Quipu's name for a metric. It fails if another metric has the same name in Quipu, as the counters
-// "jobs" and "jobs_total" do, because Quipu would add them up. The caller must hold st.mu.
+// claim returns Quipu's name for a metric, and adds its family. It fails if another metric has the same name in Quipu,
+// as the counters "jobs" and "jobs_total" do, because Quipu would add them up. The caller must hold st.mu.
 func (st *store) claim(name string, k kind) (string, error) {
 	translated, err := translateName(name, k)
 	if err != nil {
 		return "", err
 	}
-	if other, ok := st.claims[translated]; ok && other != name {
-		return "", fmt.Errorf("%s and %s would both be %s in Quipu: rename one of them", name, other, translated)
+	switch f := st.families[translated]; {
+	case f == nil:
+		st.families[translated] = &family{name: name}
+	case f.name != name:
+		return "", fmt.Errorf("%s and %s would both be %s in Quipu: rename one of them", name, f.name, translated)
 	}
-	st.claims[translated] = name
 	return translated, nil
+}
+
+// hasFreed reports whether any series was freed that has this name in Quipu.
+func (st *store) hasFreed(name string) bool {
+	st.mu.Lock()
+	defer st.mu.Unlock()
+	f := st.families[name]
+	return f != nil && f.hasFreed
+}
+
+// hasCopied reports whether v has series that may have been copied during an earlier registration. They must not be
+// counted again.
+func (st *store) hasCopied(v *vector) bool {
+	return slices.ContainsFunc(collect(v.original), func(m prometheus.Metric) bool {
+		s := st.find(v.name, valueOf(m).Label)
+		return s != nil && s.isCopy
+	})
 }
 
 // sourceKey identifies a series in the registry. labels must be sorted.
@@ -122,24 +205,44 @@ func (st *store) find(name string, labels []*dto.LabelPair) *series {
 	return st.bySource[key]
 }
 
-// isPersistent reports whether a gathered creation time is that of a series that a Factory made.
-func (st *store) isPersistent(created *timestamppb.Timestamp) bool {
+// seriesOf returns the series of the persistent metric that has a gathered creation time, or nil.
+func (st *store) seriesOf(created *timestamppb.Timestamp) *series {
 	st.mu.Lock()
 	defer st.mu.Unlock()
-	return st.creations[created]
+	return st.metrics[created].series
 }
 
-// persistent returns a series of v. The caller must hold the lock of v's MetricVec.
-func (st *store) persistent(v *vector, labels []*dto.LabelPair) *series {
-	if s := st.find(v.name, labels); s != nil && s.created != nil && s.hasShape(v.kind, v.bounds) {
-		return s // it was deleted from its vector
+// initMetric makes m a metric of v.
+func (st *store) initMetric(m *metric, v *vector, labels []*dto.LabelPair) {
+	*m = metric{
+		store: st, desc: v.desc, labels: labels, created: timestamppb.Now(),
+		exemplars: make([]atomic.Pointer[dto.Exemplar], len(v.bounds)+1),
 	}
-	s := st.newSeries(v.kind, v.bounds)
-	s.created, s.restorable = timestamppb.Now(), true
-	// If the store refuses the series, it still counts. To mirror, it then looks like any other series that the store
-	// lacks, so mirror gets the same error and reports it.
-	_ = st.add(s, v.name, labels)
-	return s
+	st.mu.Lock()
+	defer st.mu.Unlock()
+	if s := st.bySource[sourceKey(v.name, labels)]; s != nil && !s.isCopy && s.hasShape(v.kind, v.bounds) {
+		m.series, m.initial = s, st.readLocked(s).sample(s.Kind) // it was deleted from its vector, but not yet freed
+	} else {
+		m.series = st.newSeries(v.kind, v.bounds)
+		m.series.restorable = true
+		if err := st.add(m.series, v.name, labels); err != nil {
+			// The metric still counts. mirror takes it for an ordinary one, gets the same error, and reports it.
+			return
+		}
+	}
+	m.series.metrics++
+	st.metrics[m.created] = metricRef{weak.Make(m), m.series}
+}
+
+// markDormant keeps s out of the exports until it counts. In a crash loop, each run would otherwise start a stream
+// for every series that the node has ever had, and could exhaust Quipu's limit.
+func (st *store) markDormant(s *series) {
+	st.mu.Lock()
+	defer st.mu.Unlock()
+	if s.block.Load().words[ackWord].Load() == 0 { // it has never been exported
+		s.isDormant = true
+		s.acknowledge(zeroValues(&s.description))
+	}
 }
 
 // newSeries returns a series in memory, which is not part of the store yet.
@@ -155,30 +258,28 @@ func (s *series) hasShape(k kind, bounds []float64) bool {
 	return s.Kind == k && slices.Equal(s.Bounds, bounds)
 }
 
-// add completes the description of a new series, and makes it part of the exports.
+// add completes the description of a new series, and makes it part of the exports. The caller must hold st.mu.
 func (st *store) add(s *series, name string, labels []*dto.LabelPair) (err error) {
-	s.Labels = translateLabels(labels)
-	st.mu.Lock()
-	defer st.mu.Unlock()
 	if len(st.series) >= st.maxSeries {
 		return fmt.Errorf("%s exceeds the limit of %d series per process: use fewer label values", name, st.maxSeries)
 	}
 	if s.Name, err = st.claim(name, s.Kind); err != nil {
 		return err
 	}
-	s.Start = startTime(len(st.series))
+	s.Labels, s.Start = translateLabels(labels), st.nextStart()
+	s.source, s.family = sourceKey(name, labels), st.families[s.Name]
 	st.series = append(st.series, s)
-	st.bySource[sourceKey(name, labels)] = s
-	if s.created != nil {
-		st.creations[s.created] = true
-	}
+	st.bySource[s.source] = s
 	_ = st.save(s) // maintain tries again, and reports the error
 	return nil
 }
 
-// startTime returns the start time for the series at an index of store.series. Each gets its own, even with a coarse
-// clock, so that two series with the same translated labels are different streams.
-func startTime(index int) int64 { return time.Now().UnixNano() + int64(index) }
+// nextStart returns the start time for a series. Each gets its own, even with a coarse clock, so that two series with
+// the same translated labels are different streams. The caller must hold st.mu.
+func (st *store) nextStart() int64 {
+	st.added++
+	return time.Now().UnixNano() + int64(st.added)
+}
 
 // open lets the store keep a file in dir. The next maintain creates it.
 func (st *store) open(dir string, id identity) error {
@@ -189,8 +290,8 @@ func (st *store) open(dir string, id identity) error {
 	}
 	st.dir, st.identity = dir, id
 	// Quipu does not count the first value of a stream that started hours before it arrives.
-	for i, s := range st.series {
-		s.Start = startTime(i)
+	for _, s := range st.series {
+		s.Start = st.nextStart()
 	}
 	return nil
 }
@@ -233,13 +334,15 @@ func (st *store) save(s *series) error {
 	if err != nil {
 		return fmt.Errorf("describe %s: %w", s.Name, err)
 	}
-	b, err := st.file.appendSeries(text, s.words())
+	b, err := st.file.addSeries(text, s.words())
 	if err != nil {
 		st.fileErr = err
 		return err
 	}
 	s.last = former.load()
+	b.words[ackWord].Store(former.words[ackWord].Load())
 	s.block.Store(b)
+	s.setOffered(s.offered)
 	s.drain(former)
 	return nil
 }
@@ -251,7 +354,7 @@ func (st *store) abandonFile(cause error) {
 		if s.block.Load().file == nil {
 			continue
 		}
-		former := s.block.Swap(newBlock(&s.description))
+		former := s.block.Swap(newBlock(&s.description)) // without its acknowledgment, so it is exported again
 		if v := former.load(); v.canFollow(s.last, s.Kind) {
 			s.last = v
 		}
@@ -285,7 +388,20 @@ func (st *store) readLocked(s *series) values {
 type point struct {
 	*description
 	values
-	series *series // nil if the point is from another process's file
+	offered        values // the highest values that Quipu may have accepted before
+	isAcknowledged bool   // Quipu has received the values
+
+	// These are for a series of this process.
+	series    *series
+	isDormant bool
+	// offeredAt is for a series in another process's file. It is the position of the words of offered.
+	offeredAt int64
+}
+
+// repeated returns p with the values that it had offered.
+func (p point) repeated() point {
+	p.values = p.offered
+	return p
 }
 
 // snapshot returns a point for each series, and their time.
@@ -294,7 +410,11 @@ func (st *store) snapshot() ([]point, time.Time) {
 	defer st.mu.Unlock()
 	points := make([]point, len(st.series))
 	for i, s := range st.series {
-		points[i] = point{&s.description, st.readLocked(s), s}
+		v := st.readLocked(s)
+		points[i] = point{
+			description: &s.description, values: v, offered: s.offered, isAcknowledged: s.block.Load().hasAcknowledged(v),
+			series: s, isDormant: s.isDormant,
+		}
 	}
 	now := time.Now()
 	if st.file != nil {
@@ -303,11 +423,13 @@ func (st *store) snapshot() ([]point, time.Time) {
 	return points, now
 }
 
-// contents returns the series and the vectors so far. The caller must not modify the slices.
-func (st *store) contents() ([]*series, []*vector) {
+// update calls f for each point, with the lock that guards its series.
+func (st *store) update(points []point, f func(point)) {
 	st.mu.Lock()
 	defer st.mu.Unlock()
-	return st.series, st.vectors
+	for _, p := range points {
+		f(p)
+	}
 }
 
 // ownPath returns the path of the file, or "".

@@ -3,9 +3,21 @@ package persist
 // Taking over a dead process's file has four steps: lock it, shrink it, export it, and delete it. If this process dies
 // after any of them, the next one starts again from the first. Shrinking removes no series, and an export is safe to
 // repeat, so nothing is lost or counted twice.
+//
+// Quipu forgets a stream after some hours. It then rejects points from that time, and takes the next later point for
+// a baseline. Each process therefore records the values that it offers in the file, before it sends them. A takeover
+// sends those first, and then the current values. If the first become a baseline, only an export that Quipu never got
+// is lost.
+//
+// If the record were too low, Quipu would count something twice. So it is used only if these conditions hold:
+//
+//   - The machine has not rebooted since. After a power loss, a page may be old.
+//   - Release 0.1.0 has not begun to take over the file, because it sends values without recording them. It first
+//     shrinks the file, which removes the last series' record. It does not shrink a damaged file.
 
 import (
 	"context"
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"io"
@@ -51,7 +63,11 @@ func lockAndRead(f *os.File) (*fileContents, error) {
 	if err := lockShared(f); err != nil {
 		return nil, err
 	}
-	data, err := io.ReadAll(io.LimitReader(f, maxFileBytes))
+	return read(f)
+}
+
+func read(f *os.File) (*fileContents, error) {
+	data, err := io.ReadAll(io.NewSectionReader(f, 0, maxFileBytes))
 	if err != nil {
 		return nil, err
 	}
@@ -125,16 +141,78 @@ func (e *Exporter) finish(ctx context.Context, f *deadFile) error {
 	if now := time.Now(); at.After(now) {
 		at = now
 	}
-	for chunk := range slices.Chunk(f.pending, pointsPerRequest) {
-		if _, err := e.export(ctx, f.identity, chunk, at); err != nil {
-			return fmt.Errorf("%s: %w", f.Name(), err)
-		}
+	if err := e.exportFile(ctx, f, at); err != nil {
+		return fmt.Errorf("%s: %w", f.Name(), err)
 	}
 	if f.damage != nil {
 		e.status.report(damageFailure, fmt.Errorf("%s: %w", f.Name(), f.damage))
 	}
 	if err := os.Remove(f.Name()); !errors.Is(err, os.ErrNotExist) {
 		e.status.report(fileFailure, err)
+	}
+	return nil
+}
+
+// exportFile exports the pending points of f at the given time, or at the current time if Quipu rejects that.
+func (e *Exporter) exportFile(ctx context.Context, f *deadFile, at time.Time) error {
+	isRejected, err := e.repeatOffered(ctx, f, at)
+	if err != nil {
+		return err
+	}
+	if isRejected {
+		// Another process may have offered more, before Quipu began to reject that time.
+		if f.fileContents, err = read(f.File); err != nil {
+			return err
+		}
+	}
+	if isRejected && f.hasOffered {
+		at = time.Now()
+		if _, err := e.repeatOffered(ctx, f, at); err != nil {
+			return err
+		}
+	}
+	for chunk := range slices.Chunk(f.pending, pointsPerRequest) {
+		if err := f.recordOffered(chunk); err != nil {
+			return err
+		}
+		rejected, err := e.export(ctx, f.identity, chunk, at)
+		if err != nil {
+			return err
+		}
+		e.status.reportRejection(rejected)
+	}
+	return nil
+}
+
+// repeatOffered exports the values that were offered before the pending points, if they are known.
+func (e *Exporter) repeatOffered(ctx context.Context, f *deadFile, before time.Time) (isRejected bool, err error) {
+	if !f.hasOffered {
+		return false, nil
+	}
+	points := make([]point, len(f.pending))
+	for i, p := range f.pending {
+		points[i] = p.repeated()
+	}
+	for chunk := range slices.Chunk(points, pointsPerRequest) {
+		rejected, err := e.export(ctx, f.identity, chunk, before.Add(-time.Nanosecond))
+		if err != nil {
+			return false, err
+		}
+		isRejected = isRejected || rejected.points > 0
+	}
+	return isRejected, nil
+}
+
+// recordOffered writes the values of points to their records of offered values.
+func (f *deadFile) recordOffered(points []point) error {
+	if !f.hasOffered {
+		return nil
+	}
+	for _, p := range points {
+		data, _ := binary.Append(nil, binary.NativeEndian, p.values.words()) // fails only for other types
+		if _, err := f.WriteAt(data, p.offeredAt); err != nil {
+			return err
+		}
 	}
 	return nil
 }

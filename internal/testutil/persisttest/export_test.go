@@ -112,8 +112,8 @@ func TestCrashLoopDuringOutage(t *testing.T) {
 // TestCrashDuringTakeover kills a process at each request of a takeover and a restoration, before and after Quipu
 // applies it. The steps between two requests leave the same files behind as one of these cases.
 func TestCrashDuringTakeover(t *testing.T) {
-	const series = 600 // two requests per file
-	const requests = 1 + 2*2 + 1
+	const series = 600 // two requests per file for the offered values, and two for the current ones
+	const requests = 1 + 2*4 + 1
 	for step := range 2 * requests {
 		t.Run(fmt.Sprintf("request=%d/applied=%t", step/2, step%2 == 1), func(t *testing.T) {
 			run(t, func(w *world) {
@@ -240,10 +240,8 @@ func TestLateFile(t *testing.T) {
 		w.startNeighbor()
 		pass(7 * time.Hour)
 
-		p = w.startProcess()
-		p.checkReported("rejected", "too_old")
-		p.shown().include("quipu_persist_rejected_points_total 1")
-		w.totals().are("exported_total{@} 1\n" + `other_total{job="shop"} 0`)
+		w.startProcess().checkQuiet()
+		w.totals().include("exported_total{@} 1\nlate_total{@} 1")
 	})
 }
 

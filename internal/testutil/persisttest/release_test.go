@@ -58,6 +58,7 @@ func TestStoreRelease(t *testing.T) {
 	run(t, func(w *world) {
 		pass(time.Until(releaseTime))
 		p := w.startProcess()
+		p.shown() // restores the node, so that the next scrape makes only one request
 		count := p.newReleaseMetrics()
 		count()
 		w.intercept.Store(new(func(r *http.Request) (*http.Response, error) {

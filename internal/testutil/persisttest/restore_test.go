@@ -106,15 +106,17 @@ func TestCountsDuringRestoration(t *testing.T) {
 		p.kill()
 
 		p = w.newProcess()
-		c := p.counter("c_total")
+		c, requests := p.counter("c_total"), 0
 		w.intercept.Store(new(func(r *http.Request) (*http.Response, error) {
 			c.Inc()
+			requests++
 			return w.serve(r), nil
 		}))
-		p.start()
+		p.start().shown()
 		w.intercept.Store(nil)
-		p.shown().are("c_total 403")
-		w.totals().are("c_total{@} 403")
+		want := 400 + requests
+		p.shown().are(fmt.Sprint("c_total ", want))
+		w.totals().are(fmt.Sprint("c_total{@} ", want))
 	})
 }
 

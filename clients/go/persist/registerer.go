@@ -1,0 +1,74 @@
+package persist
+
+import (
+	"errors"
+
+	"github.com/prometheus/client_golang/prometheus"
+)
+
+// Registerer returns a registerer for code that creates its own metrics, such as middleware. It registers collectors
+// with r, and makes each [prometheus.CounterVec] and [prometheus.HistogramVec] persistent by replacing its MetricVec.
+// No other goroutine may use a vector during its registration.
+//
+// Other collectors are registered unchanged, and their values are copied into the file at each interval. These include
+// single counters, native histograms, and collectors that contain vectors. The [Exporter] logs their names once.
+//
+// r must be a [*prometheus.Registry] or a result of Registerer, or Registerer panics. A wrapper, such as the result of
+// [prometheus.WrapRegistererWith], changes names and labels without telling the metric, whose file would then hold the
+// wrong series. Set Namespace and ConstLabels in the metric's options instead.
+func Registerer(r prometheus.Registerer) prometheus.Registerer {
+	st := mustStoreOf(r)
+	st.logsCopies.Store(true)
+	return registerer{st}
+}
+
+type registerer struct{ store *store }
+
+// Register implements prometheus.Registerer.
+func (r registerer) Register(c prometheus.Collector) error {
+	switch vec := c.(type) {
+	case *prometheus.CounterVec:
+		return r.registerVector(c, &prometheus.CounterVec{MetricVec: vec.MetricVec}, &vec.MetricVec)
+	case *prometheus.HistogramVec:
+		return r.registerVector(c, &prometheus.HistogramVec{MetricVec: vec.MetricVec}, &vec.MetricVec)
+	}
+	return r.store.registry.Register(c)
+}
+
+// registerVector replaces the field *vec of c. It registers c itself, because callers expect to find their own type in
+// an AlreadyRegisteredError. unchanged is a copy of c.
+func (r registerer) registerVector(c, unchanged prometheus.Collector, vec **prometheus.MetricVec) error {
+	st := r.store
+	st.registerMu.Lock()
+	defer st.registerMu.Unlock()
+	// A Gather reads the field as soon as c is registered, so try the copy. If that fails, c must stay as it is.
+	if err := st.registry.Register(unchanged); err != nil {
+		if duplicate, ok := errors.AsType[prometheus.AlreadyRegisteredError](err); ok {
+			duplicate.NewCollector = c
+			return duplicate
+		}
+		return err
+	}
+	st.registry.Unregister(unchanged)
+
+	v, ok := inspectVector(*vec)
+	if !ok || st.hasCopied(v) {
+		st.logsCopies.Store(true)
+		return st.registry.Register(c)
+	}
+	*vec = st.addVector(v)
+	v.drainOriginal()
+	return st.registry.Register(c)
+}
+
+// MustRegister implements prometheus.Registerer.
+func (r registerer) MustRegister(cs ...prometheus.Collector) {
+	for _, c := range cs {
+		if err := r.Register(c); err != nil {
+			panic(err)
+		}
+	}
+}
+
+// Unregister implements prometheus.Registerer.
+func (r registerer) Unregister(c prometheus.Collector) bool { return r.store.registry.Unregister(c) }
