@@ -7,7 +7,6 @@ set -euo pipefail
 tool=${1:-} module=
 case $tool in
 coredns) package=coredns version=1.8.4 ;;
-go) package=go-nocgo version=1.25.10 ;; # the oldest release that clients/go supports
 goreleaser) package=goreleaser version=2.11.2 ;;
 helm) package=kubernetes-helm version=4.2.0 ;;
 kubectl) package=kubernetes-client version=1.34.3 ;;

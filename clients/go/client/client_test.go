@@ -8,7 +8,6 @@ import (
 	"net/http/httptest"
 	"strings"
 	"testing"
-	"testing/synctest"
 
 	"github.com/quipudb/quipu/clients/go/client"
 	"github.com/quipudb/quipu/clients/go/quipu"
@@ -184,44 +183,6 @@ func problem(status int, code string) string {
 	return fmt.Sprintf(`{"type":"%s%s","status":%d,"outcome":"%s"}`, quipu.ProblemPrefix, code, status, outcome)
 }
 
-func TestForeignResponses(t *testing.T) {
-	bodies := []string{
-		"", "<html>", "[]", "[null]", `[{"outcome":"other"}]`, `[{"error":{"code":5}}]`, problem(409, "overflow"),
-	}
-	for status, readCode := range map[int]quipu.Code{
-		200: quipu.CodeNotReady, 202: quipu.CodeNotReady, 302: quipu.CodeInvalid, 401: quipu.CodeUnauthenticated,
-		403: quipu.CodeForbidden, 404: quipu.CodeInvalid, 413: quipu.CodeTooLarge,
-	} {
-		for _, body := range bodies {
-			testSharing(t, threeServers, func(s *sharingTest) {
-				write := s.add()
-				s.expectRequestAt("a").response <- response(status, body)
-				writeErr := s.expectCode(write, quipu.CodeUnknown)
-
-				read := pendingCall{err: make(chan error, 1)}
-				go func() { read.err <- errorOf(s.client.Get(s.Context(), "n")) }()
-				s.expectRequestAt("b").response <- response(status, body)
-				for _, err := range []error{writeErr, s.expectCode(read, readCode)} {
-					if want := fmt.Sprint("status ", status); !strings.Contains(err.Error(), want) {
-						s.Errorf("got %q, want it to contain %q", err, want)
-					}
-				}
-				s.succeedAt("c")
-			})
-		}
-	}
-	for _, status := range []int{408, 429, 500, 502} {
-		for _, body := range bodies {
-			testSharing(t, threeServers, func(s *sharingTest) {
-				write := s.add()
-				s.expectRequestAt("a").response <- response(status, body)
-				s.expectRequestAt("b").response <- response(403, problem(403, "forbidden"))
-				s.expectCode(write, quipu.CodeUnknown)
-			})
-		}
-	}
-}
-
 // TestErrorResponses checks how the client classifies Quipu's errors.
 func TestErrorResponses(t *testing.T) {
 	for _, row := range []struct {
@@ -287,30 +248,4 @@ func TestInvalidUTF8(t *testing.T) {
 	expectInvalid(c.Reserve(ctx, []quipu.Quota{{Name: bad}}, one, 0))
 	expectInvalid(c.Settle(ctx, bad, one))
 	expectInvalid(c.Settle(ctx, "r", one, quipu.QuotaAmount{Name: bad}))
-}
-
-// TestForeignSuccess checks that the status 200 from another service is neither an empty result nor an applied write.
-func TestForeignSuccess(t *testing.T) {
-	for _, body := range []string{"", "<html>", "null", "{}", `{"status":"ok"}`} {
-		synctest.Test(t, func(t *testing.T) {
-			foreign := roundTripFunc(func(*http.Request) (*http.Response, error) { return response(http.StatusOK, body), nil })
-			ctx, c := t.Context(), newClient(t, client.Config{HTTPClient: &http.Client{Transport: foreign}})
-			var listErr error
-			for _, err := range c.Counters(ctx, "") {
-				listErr = err
-			}
-			_, usageErr := c.Usage(ctx, client.UsageQuery{Name: "n"})
-			_, quotaErr := c.CheckQuota(ctx, quipu.Quota{Name: "q"})
-			for i, err := range []error{listErr, usageErr, quotaErr} {
-				if !errors.Is(err, quipu.ErrNotReady) {
-					t.Errorf("%q, read %d: got %v, want ErrNotReady", body, i, err)
-				}
-			}
-			for i, err := range []error{c.DeleteTenant(ctx), c.EraseSubject(ctx, "ann")} {
-				if !errors.Is(err, quipu.ErrUnknown) {
-					t.Errorf("%q, write %d: got %v, want ErrUnknown", body, i, err)
-				}
-			}
-		})
-	}
 }

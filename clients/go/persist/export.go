@@ -111,11 +111,13 @@ func (e *Exporter) send(
 	response := new(collectorpb.ExportMetricsServiceResponse)
 	decode := transport.DecodeFunc(func(payload []byte) error { return proto.Unmarshal(payload, response) })
 	err = e.config.Client.Transport().Do(ctx, r, body, decode)
-	if unknown, ok := errors.AsType[*quipu.UnknownError](err); ok {
+	var unknown *quipu.UnknownError
+	if errors.As(err, &unknown) {
 		err = unknown.Cause // the outcome does not matter
 	}
 	// The transport does not know OTLP's errors.
-	if foreign, ok := errors.AsType[*transport.ForeignError](err); ok {
+	var foreign *transport.ForeignError
+	if errors.As(err, &foreign) {
 		if message := statusMessage([]byte(problem)); message != "" {
 			foreign.Text = message
 		}
@@ -143,8 +145,8 @@ func statusMessage(data []byte) string {
 
 // isRefusal reports whether a server has answered an export with an error that waiting does not resolve.
 func isRefusal(err error) bool {
-	foreign, ok := errors.AsType[*transport.ForeignError](err)
-	return ok && !foreign.Retryable()
+	var foreign *transport.ForeignError
+	return errors.As(err, &foreign) && !foreign.Retryable()
 }
 
 func encodePoints(id identity, points []point, at time.Time) *collectorpb.ExportMetricsServiceRequest {
@@ -205,7 +207,7 @@ func appendPoint(m *metricspb.Metric, p point, node string, at time.Time) {
 	case *metricspb.Metric_Histogram:
 		data.Histogram.DataPoints = append(data.Histogram.DataPoints, &metricspb.HistogramDataPoint{
 			Attributes: attributes, StartTimeUnixNano: start, TimeUnixNano: end,
-			Count: s.count(), Sum: new(s.sum), ExplicitBounds: p.Bounds, BucketCounts: p.counts,
+			Count: s.count(), Sum: proto.Float64(s.sum), ExplicitBounds: p.Bounds, BucketCounts: p.counts,
 		})
 	case *metricspb.Metric_Summary:
 		data.Summary.DataPoints = append(data.Summary.DataPoints, &metricspb.SummaryDataPoint{

@@ -163,8 +163,9 @@ func Start(config Config) (*Exporter, error) {
 
 	ctx, stop := context.WithCancel(context.Background())
 	e.stop, e.stopped, e.close = stop, ctx.Done(), sync.OnceValue(e.shutDown)
-	e.loops.Go(func() { e.gatherLoop(ctx) })
-	e.loops.Go(func() { e.exportLoop(ctx) })
+	e.loops.Add(2)
+	go e.gatherLoop(ctx)
+	go e.exportLoop(ctx)
 	return e, nil
 }
 
@@ -200,6 +201,7 @@ func (e *Exporter) shutDown() error {
 
 // gatherLoop is separate from exportLoop, so that the file stays current while Quipu is slow.
 func (e *Exporter) gatherLoop(ctx context.Context) {
+	defer e.loops.Done()
 	ticker := time.NewTicker(e.config.Interval)
 	defer ticker.Stop()
 	for first := true; ; first = false {
@@ -268,6 +270,7 @@ func (e *Exporter) requestRound() <-chan struct{} {
 }
 
 func (e *Exporter) exportLoop(ctx context.Context) {
+	defer e.loops.Done()
 	e.shrinkDeadFiles()
 	for {
 		select {

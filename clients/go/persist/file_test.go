@@ -108,7 +108,9 @@ func TestCountsMoveIntoTheFile(t *testing.T) {
 		var started, done sync.WaitGroup
 		for range workers {
 			started.Add(1)
-			done.Go(func() {
+			done.Add(1)
+			go func() {
+				defer done.Done()
 				for i := range series * each {
 					counter := c.WithLabelValues(fmt.Sprint(i % series))
 					counter.Inc()
@@ -118,7 +120,7 @@ func TestCountsMoveIntoTheFile(t *testing.T) {
 						started.Done()
 					}
 				}
-			})
+			}()
 		}
 		started.Wait()
 		mustOpen(t, f)

@@ -43,7 +43,8 @@ func (r registerer) registerVector(c, unchanged prometheus.Collector, vec **prom
 	defer st.registerMu.Unlock()
 	// A Gather reads the field as soon as c is registered, so try the copy. If that fails, c must stay as it is.
 	if err := st.registry.Register(unchanged); err != nil {
-		if duplicate, ok := errors.AsType[prometheus.AlreadyRegisteredError](err); ok {
+		var duplicate prometheus.AlreadyRegisteredError
+		if errors.As(err, &duplicate) {
 			duplicate.NewCollector = c
 			return duplicate
 		}

@@ -81,7 +81,8 @@ func storeOf(r prometheus.Registerer) (*store, error) {
 		metrics: make(map[*timestamppb.Timestamp]metricRef),
 	}
 	err := registry.Register(st)
-	if registered, ok := errors.AsType[prometheus.AlreadyRegisteredError](err); ok {
+	var registered prometheus.AlreadyRegisteredError
+	if errors.As(err, &registered) {
 		if existing, ok := registered.ExistingCollector.(*store); ok {
 			return existing, nil
 		}
