@@ -68,14 +68,16 @@ func (v *View) At(key string, at int64, bounds func(startDate int64) Bounds) (s 
 	return p.Status, p.contains(at) && v.isListed(&p)
 }
 
-// KnownEnds returns the ends of a quota's last periods, including at least one that is no longer stored, if any was.
-func (v *View) KnownEnds(key string) []int64 {
+// KnownBoundaries returns times at which a quota's last periods started or ended. After a change of the start date, the
+// start of the shortened period can be the only trace of the period before it.
+func (v *View) KnownBoundaries(key string) []int64 {
 	latest := v.latest(key)
-	ends := []int64{latest.End, latest.others.lastEnd}
+	times := []int64{latest.Start, latest.End, latest.others.lastEnd}
 	for _, recent := range latest.others.recent {
-		ends = append(ends, recent.end)
+		p := v.loadPeriod(key, periodName(key, recent.end))
+		times = append(times, p.Start, recent.end)
 	}
-	return ends
+	return times
 }
 
 // Reservation returns a reservation and the periods of its parts, or nil if it does not exist.

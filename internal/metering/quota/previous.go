@@ -28,16 +28,16 @@ func (s *Service) CheckAt(ctx context.Context, tenant string, q Quota, at time.T
 	}
 	var period quotarules.Status
 	var isStored bool
-	var knownEnds []int64
+	var boundaries []int64
 	err = s.read(ctx, tenant, c, func(v *quotarules.View) {
 		period, isStored = c.storedPeriod(v, q, at)
-		knownEnds = v.KnownEnds(q.key())
+		boundaries = v.KnownBoundaries(q.key())
 	})
 	if err != nil {
 		return Status{}, err
 	}
 	if !isStored {
-		if period, err = c.unusedPeriod(q, at, knownEnds); err != nil {
+		if period, err = c.unusedPeriod(q, at, boundaries); err != nil {
 			return Status{}, err
 		}
 	}
@@ -54,14 +54,14 @@ func (c *calendar) storedPeriod(v *quotarules.View, q Quota, at time.Time) (quot
 var errAtForTotal = quipu.Invalid("at", "is not allowed for the step total, which has only one period")
 
 // unusedPeriod returns the period of q that contains at and is not stored, unless it may have been forgotten.
-func (c *calendar) unusedPeriod(q Quota, at time.Time, knownEnds []int64) (quotarules.Status, error) {
+func (c *calendar) unusedPeriod(q Quota, at time.Time, boundaries []int64) (quotarules.Status, error) {
 	b := q.boundsAt(at, c.loc)
 	if now := c.nowMs / 1000; now < b.Start || now >= b.NextEnd {
 		return quotarules.Status{}, quipu.Invalid("at", "must be in the current or the previous period of the quota %v", q)
 	}
 	// With another start date, the period that contained at may have ended earlier, and be forgotten already.
-	hasOtherStartDate := slices.ContainsFunc(knownEnds, func(end int64) bool {
-		return end > b.Start && q.boundsAt(time.Unix(end, 0), c.loc).Start != end
+	hasOtherStartDate := slices.ContainsFunc(boundaries, func(t int64) bool {
+		return t > b.Start && q.boundsAt(time.Unix(t, 0), c.loc).Start != t
 	})
 	if hasOtherStartDate && !c.isRecent(q.Step, at) {
 		return quotarules.Status{}, quipu.Invalid("at", "must be within the last %s, because the quota %v was used "+
