@@ -282,3 +282,53 @@ func TestPersistWithPrometheus(t *testing.T) {
 		t.Error(err)
 	}
 }
+
+// TestPersistWithEcho kills a service 100 times, whose metrics come from Echo's unmodified middleware.
+func TestPersistWithEcho(t *testing.T) {
+	program := filepath.Join(t.TempDir(), "echoservice")
+	build := exec.Command("go", "build", "-buildvcs=false", "-ldflags=-s -w", "-o", program)
+	build.Dir = repo.Path(t, "examples/echoservice")
+	if out, err := build.CombinedOutput(); err != nil {
+		t.Fatalf("%v: %s", err, out)
+	}
+	quipu := e2e.NewServer(t)
+	quipu.Start()
+	// serve returns the middleware's metrics after 100 requests, without the values that depend on timing.
+	serve := func(kill bool, flags ...string) (metrics string) {
+		r := &shopReplica{t: t, addr: e2e.FreeAddr(t)}
+		r.args = append([]string{program, "-listen", r.addr}, flags...)
+		r.start()
+		defer r.kill()
+		var text bytes.Buffer
+		for range 100 {
+			if err := fetch("http://"+r.addr, &text); err != nil {
+				t.Fatal(err)
+			}
+			if kill {
+				r.kill()
+				r.start()
+				http.DefaultClient.CloseIdleConnections()
+			}
+		}
+		e2e.WaitFor(t, "all requests", func() error {
+			err := fetch("http://"+r.addr+"/metrics", &text)
+			if err == nil && sumOf(text.String(), "echo_requests_total") != 100 {
+				err = fmt.Errorf("got %s", &text)
+			}
+			return err
+		})
+		for line := range strings.Lines(strings.ReplaceAll(text.String(), r.addr, "host")) {
+			if strings.Contains(line, "_seconds_bucket") || strings.Contains(line, "_seconds_sum") {
+				line = line[:strings.LastIndexByte(line, ' ')] + "\n"
+			}
+			if strings.Contains(line, "echo_") {
+				metrics += line
+			}
+		}
+		return metrics
+	}
+	got := serve(true /* kill */, "-server", quipu.HTTPAddr, "-node", "web", "-dir", t.TempDir())
+	if want := serve(false /* kill */, "-plain"); got != want {
+		t.Errorf("got\n%s\nwant\n%s", got, want)
+	}
+}

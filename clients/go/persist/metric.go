@@ -77,14 +77,16 @@ func (m *metric) keepExemplar(bucket int, e *dto.Exemplar) {
 	}
 }
 
-var exemplarCarrier = prometheus.MustNewConstMetric(prometheus.NewDesc("a", "", nil, nil), prometheus.CounterValue, 0)
+var carrierDesc = prometheus.NewDesc("a", "", nil, nil)
 
 // newExemplar returns nil if labels is nil. Like client_golang's metrics, it panics if they are invalid.
 func newExemplar(v float64, labels prometheus.Labels) *dto.Exemplar {
 	if labels == nil {
 		return nil
 	}
-	m := prometheus.MustNewMetricWithExemplars(exemplarCarrier, prometheus.Exemplar{Value: v, Labels: labels})
+	// Writing the exemplar modifies its carrier, so calls cannot share one.
+	carrier := prometheus.MustNewConstMetric(carrierDesc, prometheus.CounterValue, 0)
+	m := prometheus.MustNewMetricWithExemplars(carrier, prometheus.Exemplar{Value: v, Labels: labels})
 	return valueOf(m).Counter.Exemplar
 }
 

@@ -2,6 +2,7 @@ package persist
 
 import (
 	"errors"
+	"slices"
 
 	"github.com/prometheus/client_golang/prometheus"
 )
@@ -28,21 +29,22 @@ type registerer struct{ store *store }
 func (r registerer) Register(c prometheus.Collector) error {
 	switch vec := c.(type) {
 	case *prometheus.CounterVec:
-		return r.registerVector(c, &prometheus.CounterVec{MetricVec: vec.MetricVec}, &vec.MetricVec)
+		return r.registerVector(c, &vec.MetricVec)
 	case *prometheus.HistogramVec:
-		return r.registerVector(c, &prometheus.HistogramVec{MetricVec: vec.MetricVec}, &vec.MetricVec)
+		return r.registerVector(c, &vec.MetricVec)
 	}
 	return r.store.registry.Register(c)
 }
 
 // registerVector replaces the field *vec of c. It registers c itself, because callers expect to find their own type in
-// an AlreadyRegisteredError. unchanged is a copy of c.
-func (r registerer) registerVector(c, unchanged prometheus.Collector, vec **prometheus.MetricVec) error {
+// an AlreadyRegisteredError.
+func (r registerer) registerVector(c prometheus.Collector, vec **prometheus.MetricVec) error {
 	st := r.store
 	st.registerMu.Lock()
 	defer st.registerMu.Unlock()
-	// A Gather reads the field as soon as c is registered, so try the copy. If that fails, c must stay as it is.
-	if err := st.registry.Register(unchanged); err != nil {
+	// A Gather reads the field as soon as c is registered, so try a placeholder. If that fails, c must stay as it is.
+	trial := placeholder{c}
+	if err := st.registry.Register(trial); err != nil {
 		var duplicate prometheus.AlreadyRegisteredError
 		if errors.As(err, &duplicate) {
 			duplicate.NewCollector = c
@@ -50,8 +52,12 @@ func (r registerer) registerVector(c, unchanged prometheus.Collector, vec **prom
 		}
 		return err
 	}
-	st.registry.Unregister(unchanged)
+	st.registry.Unregister(trial)
 
+	// If c was registered before, a probe would leave a series in the file and in Quipu.
+	if slices.ContainsFunc(st.allVectors(), func(v *vector) bool { return v.persistent.Value() == *vec }) {
+		return st.registry.Register(c)
+	}
 	v, ok := inspectVector(*vec)
 	if !ok || st.hasCopied(v) {
 		st.logsCopies.Store(true)
@@ -61,6 +67,12 @@ func (r registerer) registerVector(c, unchanged prometheus.Collector, vec **prom
 	v.drainOriginal()
 	return st.registry.Register(c)
 }
+
+// placeholder has the identity of a collector, but no series. A concurrent Gather would copy them, and they would
+// count again in the persistent vector.
+type placeholder struct{ prometheus.Collector }
+
+func (placeholder) Collect(chan<- prometheus.Metric) {}
 
 // MustRegister implements prometheus.Registerer.
 func (r registerer) MustRegister(cs ...prometheus.Collector) {

@@ -163,7 +163,7 @@ func (st *store) populate() {
 		}
 		for _, t := range r.totals[name] {
 			pairs, ok := v.labelsOf(t.labels)
-			if !ok || st.find(v.name, pairs) != nil {
+			if !ok || st.find(v.name, pairs) != nil || !v.canSelect(v.variableLabels(pairs)) {
 				continue
 			}
 			if m, err := vec.GetMetricWith(v.variableLabels(pairs)); err == nil {

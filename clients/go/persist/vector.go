@@ -76,10 +76,23 @@ func inspectVector(original *prometheus.MetricVec) (v *vector, ok bool) {
 	}
 	_, v.bounds = readSample(v.kind, value)
 
-	// This package creates series from labels that it has read, so a constraint must not change those again.
-	constrained := v.variableLabels(value.Label)
-	_, again := probe(constrained)
-	return v, maps.Equal(v.variableLabels(again.Label), constrained)
+	for _, m := range append(inUse, m) {
+		if !v.canSelect(v.variableLabels(valueOf(m).Label)) {
+			return nil, false
+		}
+	}
+	return v, true
+}
+
+// canSelect reports whether the labels of a series select that series again. They do not if a label constraint turns
+// "200" into "2xx", but "2xx" into "other".
+func (v *vector) canSelect(labels prometheus.Labels) (ok bool) {
+	defer func() { _ = recover() }() // a constraint may panic
+	scratch := prometheus.NewMetricVec(v.desc, func(values ...string) prometheus.Metric {
+		return prometheus.MustNewConstMetric(v.desc, prometheus.GaugeValue, 0, values...)
+	})
+	m, err := scratch.GetMetricWith(labels)
+	return err == nil && maps.Equal(v.variableLabels(valueOf(m).Label), labels)
 }
 
 // learnNames sets the names of the metric and its variable labels. It returns distinct values for those labels.
