@@ -91,3 +91,22 @@ func TestCountingDoesNotAllocate(t *testing.T) {
 		t.Errorf("got %v allocations", n)
 	}
 }
+
+// TestExemplars adds them concurrently, for the race detector.
+func TestExemplars(t *testing.T) {
+	for _, name := range []string{"a", "b"} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			f, trace := With(prometheus.NewRegistry()), prometheus.Labels{"trace": name}
+			c, h := f.NewCounter(prometheus.CounterOpts{Name: "c"}), f.NewHistogram(prometheus.HistogramOpts{Name: "h"})
+			c.(prometheus.ExemplarAdder).AddWithExemplar(1, trace)
+			h.(prometheus.ExemplarObserver).ObserveWithExemplar(100, trace)
+			for _, m := range []prometheus.Metric{c, h} {
+				restored := withSample(valueOf(m), nil /* bounds */, sample{cumulative: []uint64{1}})
+				if !strings.Contains(restored.String(), `"`+name+`"`) {
+					t.Errorf("%v lacks the exemplar", restored)
+				}
+			}
+		})
+	}
+}

@@ -4,10 +4,12 @@ package persist
 
 import (
 	"bytes"
+	"encoding/json"
 	"fmt"
 	"os"
 	"path/filepath"
 	"reflect"
+	"runtime"
 	"slices"
 	"strings"
 	"sync"
@@ -351,4 +353,71 @@ func FuzzDecodeFile(f *testing.F) {
 			t.Fatalf("shrinking changes %+v to %+v (error: %v)", c, shrunk, err)
 		}
 	})
+}
+
+func TestChurnKeepsTheHeapFlat(t *testing.T) {
+	f := newFactory(t)
+	mustOpen(t, f)
+	c := f.NewCounterVec(prometheus.CounterOpts{Name: "c_total"}, []string{"n"})
+	var first, last runtime.MemStats
+	for round := range 200 {
+		for n := range 1000 {
+			c.WithLabelValues(fmt.Sprint(round, "-", n)).Inc()
+		}
+		c.Reset()
+		points, _ := f.store.snapshot()
+		f.store.update(points, func(p point) { p.series.acknowledge(p.values) })
+		runtime.GC()
+		f.store.free(true /* isComplete */)
+		if runtime.ReadMemStats(&last); round == 0 {
+			first = last
+		}
+	}
+	if last.HeapAlloc > first.HeapAlloc+3<<20 {
+		t.Errorf("the heap grew from %d to %d bytes", first.HeapAlloc, last.HeapAlloc)
+	}
+}
+
+// TestCrashDuringSlotReuse stops the clearing of a slot, and the writing of its next series, at each byte.
+func TestCrashDuringSlotReuse(t *testing.T) {
+	f := newFactory(t)
+	mustOpen(t, f)
+	old := f.NewCounter(prometheus.CounterOpts{Name: "a_total"}).(*counter)
+	old.Add(5)
+	f.NewCounter(prometheus.CounterOpts{Name: "b_total"}).Inc()
+	b, used := old.series.block.Load(), readFile(t, f)
+	f.store.file.removeSeries(b)
+	freed := readFile(t, f)
+	if f.NewCounter(prometheus.CounterOpts{Name: "c_total"}).(*counter).series.block.Load().slot != b.slot {
+		t.Fatal("the slot was not reused")
+	}
+	reused, end := readFile(t, f), b.slot.at+b.slot.size
+	for at := b.slot.at + wordBytes; at <= end; at++ {
+		clearing := slices.Concat(freed[:at], used[at:])
+		writing := slices.Concat(freed[:b.slot.at], reused[b.slot.at:at], freed[at:])
+		for _, data := range [][]byte{clearing, writing} {
+			got, damage := mustDecode(t, data)
+			if damage != nil || got["a_total"] != 0 || got["b_total"] != 1 || got["c_total"] != 0 {
+				t.Fatalf("at byte %d: got %v (damage: %v)", at, got, damage)
+			}
+		}
+	}
+}
+
+func TestOfferedValuesAreNotAlwaysTrusted(t *testing.T) {
+	intact := sampleFile(t)
+	otherBoot := slices.Clone(intact)
+	id := testIdentity
+	id.Boot = strings.Repeat("x", len(id.Boot))
+	text, _ := json.Marshal(id)
+	record, wordsAt := encodeRecord(text, identityWords)
+	copy(record[wordsAt:], intact[wordsAt:][:identityWords*wordBytes])
+	copy(otherBoot, record)
+	shrunk := intact[:bytes.LastIndex(intact, []byte(marker))] // as release 0.1.0 does
+	for i, data := range [][]byte{intact, otherBoot, shrunk} {
+		c, err := decodeFile(data)
+		if err != nil || c.damage != nil || c.hasOffered != (i == 0 && bootID() != "") {
+			t.Errorf("file %d: got %+v (error: %v)", i, c, err)
+		}
+	}
 }

@@ -6,6 +6,7 @@ import (
 	"net/http"
 	"os"
 	"runtime"
+	"strconv"
 	"strings"
 	"testing"
 	"time"
@@ -13,6 +14,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/quipudb/quipu/clients/go/persist"
+	"github.com/quipudb/quipu/internal/testutil/repo"
 )
 
 func TestRegisterer(t *testing.T) {
@@ -200,4 +202,112 @@ func TestCrashDuringLateTakeover(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestCopiedMetricsAreLoggedOnce(t *testing.T) {
+	run(t, func(w *world) {
+		p := w.startProcess()
+		native := prometheus.NewHistogramVec(prometheus.HistogramOpts{Name: "native", NativeHistogramBucketFactor: 2}, nil)
+		inner := prometheus.NewCounterVec(prometheus.CounterOpts{Name: "inner_total"}, nil)
+		persist.Registerer(p.config.Registry).MustRegister(native, struct{ prometheus.Collector }{inner})
+		native.WithLabelValues().Observe(1)
+		inner.WithLabelValues().Inc()
+		pass(3 * interval)
+		w.totals().include("native_count{@} 1\ninner_total{@} 1")
+		if log := p.logged(); strings.Count(log, "native") != 1 || strings.Count(log, "inner_total") != 1 {
+			w.t.Errorf("the log is:\n%s", log)
+		}
+	})
+}
+
+// TestFreedSeriesContinue creates persistent and copied series again after they were freed.
+func TestFreedSeriesContinue(t *testing.T) {
+	run(t, func(w *world) {
+		p := w.newProcess()
+		p.config.Interval = time.Minute
+		bounds := []float64{-1, 1e-40, 1.0 / 3, 1e40}
+		h := p.persistent.NewHistogramVec(prometheus.HistogramOpts{Name: "h", Buckets: bounds}, nil)
+		s := p.ordinary.NewSummaryVec(prometheus.SummaryOpts{Name: "s"}, nil)
+		p.start().shown()
+		for n := 1; n <= 3; n++ {
+			pass(time.Second)
+			h.WithLabelValues().Observe(-2)
+			s.WithLabelValues().Observe(1)
+			p.shown().are(fmt.Sprintf(`
+				h_bucket{le="-1"} %d
+				h_bucket{le="1e-40"} %[1]d
+				h_bucket{le="0.3333333333333333"} %[1]d
+				h_bucket{le="1e+40"} %[1]d
+				h_bucket{le="+Inf"} %[1]d
+				h_count %[1]d
+				s_count %[1]d
+				s_sum %[1]d
+				h_sum %d`, n, -2*n))
+			h.Reset()
+			s.Reset()
+			runtime.GC()
+			pass(2 * time.Hour)
+			data, err := os.ReadFile(w.files()[0])
+			must(w.t, err)
+			if strings.Contains(string(data), `"Kind"`) {
+				w.t.Fatal("the file still has a series")
+			}
+		}
+	})
+}
+
+func TestRestoredSeriesFirstCountsHoursLater(t *testing.T) {
+	for _, end := range []func(*process){(*process).stop, (*process).kill} {
+		run(t, func(w *world) {
+			p := w.startProcess()
+			p.counter("c_total").Inc()
+			p.stop()
+			w.startNeighbor()
+			p = w.newProcess()
+			p.config.Interval = time.Minute
+			c := p.counterVec("c_total")
+			p.start().shown().are("c_total 1")
+			pass(7 * time.Hour)
+			c.WithLabelValues().Add(10)
+			end(p)
+			w.startProcess()
+			w.totals().include("c_total{@} 11")
+		})
+	}
+}
+
+// TestChurn creates and deletes series, 1,000 at a time.
+func TestChurn(t *testing.T) {
+	rounds := 200
+	if !repo.HasBuildTag("long") {
+		rounds = 10
+	}
+	run(t, func(w *world) {
+		p := w.startProcess()
+		c := p.counterVec("c_total", "n")
+		var firstSize int64
+		for round := range rounds {
+			for n := range 1000 {
+				c.WithLabelValues(fmt.Sprintf("%03d-%03d", round, n)).Inc()
+			}
+			c.Reset()
+			runtime.GC()
+			pass(2 * interval)
+			info, err := os.Stat(w.files()[0])
+			must(w.t, err)
+			if round == 0 {
+				firstSize = info.Size()
+			} else if info.Size() != firstSize {
+				w.t.Fatalf("round %d: the file grew from %d to %d bytes", round, firstSize, info.Size())
+			}
+		}
+		total := 0
+		for _, value := range w.totals().values {
+			n, _ := strconv.Atoi(value)
+			total += n
+		}
+		if total != rounds*1000 {
+			w.t.Errorf("the total is %d, want %d", total, rounds*1000)
+		}
+	})
 }
