@@ -19,6 +19,10 @@ INEXPRESSIBLE = [
     r"quotas has .* more than once|id is also that of event",  # compare two fields of the elements
     r"amount is not allowed with tier",  # relates two fields
     r"(a quota|are quotas) of the reservation|has a tier in the reservation",  # depends on the stored reservation
+    r"is not a quota of the reservation|amount may or may not be meant for",  # the same
+    r"amount is missing, and the quota .* has none of its own",  # relates the elements to a field beside them
+    r"step is required with at|amount is not allowed with at|at is not allowed for the step",  # relate two parameters
+    r"at (must be (a time since|in the current|within the last)|is too far in the future)",  # depends on the clock
     r"startDate (must be a date such as|is allowed only for the steps)",  # in a query: needs the calendar, or relates two parameters
     r"is not an IANA time zone",  # depends on the time zone database
     r"(from|to|before) must be a date or an RFC 3339 time in the years",  # a pattern cannot check the calendar
