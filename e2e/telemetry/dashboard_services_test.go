@@ -245,6 +245,17 @@ func testDashboardPrometheusServices(t *testing.T) {
 	followService(b, "changed")
 	waitForRows(b, "#routes", "/a|100|5|5%|20 ms")
 	waitForStatuses(b, "200: 95 · 503: 5")
+
+	// These counters have no routes. The nodes still get their errors from the counter.
+	exportPrometheus(s, now, "routed", counter+"20 status=200", counter+"10 status=500",
+		histogram+"20 status=200 method=GET path=/pay", histogram+"10 status=500 method=GET path=/pay")
+	followService(b, "routed")
+	waitForRows(b, "#routes", "GET /pay|30|10|33.3%|20 ms")
+	exportPrometheus(s, now, "no status", counter+"3 code=200 instance=web1", counter+"1 code=500 instance=web1",
+		histogram+"4 handler=/a instance=web1")
+	followService(b, "no status")
+	waitForRows(b, "#routes", "/a|4|0|0–100%|20 ms")
+	waitForRows(b, "#hosts", "web1|4|1|25%|20 ms")
 }
 
 func testDashboardServiceHistory(t *testing.T) {

@@ -71,7 +71,7 @@ const GRPC_PLUGIN = {
  * the first that has a value applies. The server has the same metrics in metering/convention.go.
  *
  * counter (optional) is a metric that counts the same requests as the histogram. If a service sends both, the histogram
- * supplies only the latency, because it often has no status.
+ * supplies only the latency, because it often has no status. It also supplies the routes if the counter has none.
  */
 export const CONVENTIONS = [
   {...OTEL, metric: 'http_server_request_duration_seconds', unitMs: 1000n},

@@ -84,10 +84,10 @@ export class ServiceReport {
 
     $('service-list').hidden = Boolean(service);
     this.#services.setRows(services.map(own => serviceRow(own, hrefOf(own.id))));
-    $('route-list').hidden = !breakdown.length;
-    this.#routes.setRows(busiest(breakdown, 'route').map(routeRow));
-    $('host-list').hidden = !breakdown.some(tally => tally.node);
-    this.#hosts.setRows(busiest(breakdown, 'node').map(nodeRow));
+    $('route-list').hidden = !breakdown.routes.length;
+    this.#routes.setRows(busiest(breakdown.routes, 'route').map(routeRow));
+    $('host-list').hidden = !breakdown.nodes.some(tally => tally.name);
+    this.#hosts.setRows(busiest(breakdown.nodes, 'node').map(nodeRow));
 
     if (byMinute) {
       this.#drawCharts('minute', totalsByMinute(report, services.flatMap(({current}) => current.minutes)));
@@ -213,14 +213,14 @@ function describeDuplicates(readings) {
   return requests ? [`Counted once, although several metrics report them: ${formatValue(requests)} of the requests`] : [];
 }
 
-/** Groups tallies by the field "route" or "node". It returns [{label, tallies}], busiest first, and merges the remainder. */
-function busiest(breakdown, field) {
-  const all = [...Map.groupBy(breakdown, tally => tally[field])]
-    .map(([name, tallies]) => ({label: printable(name) || `(no ${field})`, tallies, requests: total(tallies).requests}))
+/** Groups tallies by name. It returns [{label, tallies}], busiest first, and merges the remainder. noun is "route" or "node". */
+function busiest(named, noun) {
+  const all = [...Map.groupBy(named, tally => tally.name)]
+    .map(([name, tallies]) => ({label: printable(name) || `(no ${noun})`, tallies, requests: total(tallies).requests}))
     .filter(group => group.requests || total(group.tallies).timed)
     .sort((a, b) => Number(b.requests - a.requests));
   const rest = all.splice(MAX_TABLE_NAMES);
-  if (rest.length) all.push({label: `(${plural(rest.length, `other ${field}`)})`, tallies: rest.flatMap(group => group.tallies)});
+  if (rest.length) all.push({label: `(${plural(rest.length, `other ${noun}`)})`, tallies: rest.flatMap(group => group.tallies)});
   return all;
 }
 

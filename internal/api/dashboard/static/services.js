@@ -45,7 +45,7 @@ export function mountServices(token, viewSignal) {
       const traffic = await Traffic.open(tenant, signal);
       const report = await traffic.report(RANGES.get(range));
       const service = report.services.find(({id}) => id === selected);
-      const breakdown = service ? await traffic.breakdown(service.history) : [];
+      const breakdown = await traffic.breakdown(service?.history ?? []);
       const found = selected === null ? report.services.length > 0 : Boolean(service);
       $('report').hidden = !found;
       setEmpty(found ? null : emptyMessage(tenant, selected, traffic.conventions.length > 0));

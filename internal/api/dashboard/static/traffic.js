@@ -76,9 +76,9 @@ export class Traffic {
     return {services, step, from, to, now, timeZone, shortened};
   }
 
-  /** Divides the history of one service into tallies with {route, status, outcome, node}. */
+  /** Divides the history of one service into {routes, nodes}. Both are arrays of tallies with {name, status, outcome}. */
   async breakdown(history) {
-    const tallies = [];
+    const breakdown = {routes: [], nodes: []};
     for (const {job, convention, start, end, hasDurations, fromCounter} of mergeReadings(history)) {
       const {methods, routes, metric, counter} = convention;
       const by = [...methods, ...routes, ...outcomeLabels(convention), 'instance', 'host_name', 'otel_metric_overflow'];
@@ -86,16 +86,16 @@ export class Traffic {
       const observed = await this.#counts(convention, `${metric}_count`, query);
       const counts = fromCounter ? await this.#counts(convention, counter, query) : observed;
       const durations = hasDurations ? [...observed.map(timedRow), ...await this.#sums(convention, query)] : [];
+      const hasRoutes = rows => rows.some(({labels}) => routes.some(name => labels[name]));
+      const routeCounts = !hasRoutes(counts) && hasRoutes(observed) ? observed : counts;
+      for (const {labels, ...tally} of [...routeCounts, ...durations]) {
+        breakdown.routes.push({...tally, ...outcomeOf(convention, labels), name: routeOf(convention, labels)});
+      }
       for (const {labels, ...tally} of [...counts, ...durations]) {
-        tallies.push({
-          ...tally,
-          route: routeOf(convention, labels),
-          node: labels.instance ?? labels.host_name ?? '',
-          ...outcomeOf(convention, labels),
-        });
+        breakdown.nodes.push({...tally, ...outcomeOf(convention, labels), name: labels.instance ?? labels.host_name ?? ''});
       }
     }
-    return tallies;
+    return breakdown;
   }
 
   /** Returns the entries of GET /services by job. */
