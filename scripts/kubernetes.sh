@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
 # Runs a command beside a temporary Kubernetes cluster with one machine: kubernetes.sh COMMAND...
 #
-# The cluster has a real control plane, kubelet, containerd and CoreDNS, and the image quipu:latest. It runs with the command
-# in new network, mount, PID and cgroup namespaces, so it leaves the host's network and kernel settings alone. Requires root
-# and cgroup v1, and installs missing packages.
+# The cluster has a real control plane, kubelet, containerd and CoreDNS. It has images of this build, of the previous release
+# and of examples/webservice. It runs with the command in new network, mount, PID and cgroup namespaces, so it leaves the
+# host's network and kernel settings alone. Requires root and cgroup v1, and installs missing packages.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 [ $# -gt 0 ] || { echo "usage: $0 COMMAND..." >&2; exit 2; }
@@ -17,6 +17,7 @@ require nft nftables
 require ip iproute2
 require gcc build-essential
 require openssl openssl
+require curl curl
 
 work=$(mktemp -d)
 cgroups=()
@@ -44,6 +45,9 @@ done
 ln -s "$(scripts/etcd.sh install)" "$work/bin/"
 scripts/cassandra.sh install >/dev/null
 go mod download
+mkdir "$work/previous"
+scripts/previous-release.sh "$work/previous" >/dev/null
+go mod download -C "$work/previous"
 
 # Give the cluster a child of this process's cgroup in each hierarchy.
 while IFS=: read -r _ controllers path; do

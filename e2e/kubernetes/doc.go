@@ -1,2 +1,3 @@
-// Package kubernetes tests the Helm chart by following its guide on a real cluster. Run it with make test-kubernetes.
+// Package kubernetes follows the guides for the Helm chart and for package persist on a real cluster. Run it with
+// make test-kubernetes.
 package kubernetes

@@ -17,8 +17,11 @@ import (
 	"github.com/quipudb/quipu/internal/testutil/repo"
 )
 
-// machineAddr is the IP address of the cluster's only machine. scripts/kubernetes.sh sets it.
-var machineAddr = os.Getenv("QUIPU_TEST_MACHINE")
+// scripts/kubernetes.sh sets these.
+var (
+	machineAddr  = os.Getenv("QUIPU_TEST_MACHINE")       // the IP address of the cluster's only machine
+	previousTree = os.Getenv("QUIPU_TEST_PREVIOUS_TREE") // the source of the image with the tag "previous"
+)
 
 const (
 	serviceHost = "quipu.default.svc.cluster.local"
@@ -45,9 +48,7 @@ type operator struct {
 func newOperator(t *testing.T) *operator {
 	o := &operator{t: t, dir: t.TempDir()}
 	o.functions = o.section("Set the cluster ID")[0] + o.section("Stop the nodes")[0]
-	if err := os.Symlink(repo.Path(t, "deploy"), filepath.Join(o.dir, "deploy")); err != nil {
-		t.Fatal(err)
-	}
+	o.useChartOf(repo.Path(t, "."))
 	t.Cleanup(func() {
 		if t.Failed() {
 			out, _ := o.try("kubectl get all,pvc -o wide; kubectl get events | tail -n 30; " +
@@ -60,6 +61,12 @@ func newOperator(t *testing.T) *operator {
 			"kubectl delete job,pod,pvc,secret,configmap --all")
 	})
 	return o
+}
+
+// useChartOf makes the guide's commands use the chart in a source tree.
+func (o *operator) useChartOf(tree string) {
+	o.t.Helper()
+	o.run(fmt.Sprintf("ln -sfn %q deploy", filepath.Join(tree, "deploy")))
 }
 
 // blocks returns the code blocks between a heading of a guide and the next heading.

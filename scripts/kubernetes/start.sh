@@ -78,13 +78,17 @@ start_containerd() {
 	export DOCKER_HOST=unix:///run/docker.sock DOCKER_BUILDKIT=0 PREBUILT=true
 	spawn dockerd --containerd /run/containerd/containerd.sock --bridge none --iptables=false --storage-driver overlay2
 	wait_until docker info
+	"$work/previous/scripts/docker.sh" build >/dev/null
+	docker tag quipu registry.example/quipu:previous
 	scripts/docker.sh build >/dev/null
+	CGO_ENABLED=0 go build -o "$work/shop" ./examples/webservice
+	import_program shop "$work/shop"
 	echo 'int pause(void); int main(void) { pause(); }' | gcc -static -x c -o "$work/pause" -
 	import_program pause "$work/pause"
 	import_program coredns "$work/bin/coredns"
 	docker tag quipu registry.example/quipu:v1
 	docker tag quipu registry.example/quipu:v2
-	docker save quipu registry.example/quipu pause coredns | ctr --namespace k8s.io images import - >/dev/null
+	docker save quipu registry.example/quipu shop pause coredns | ctr --namespace k8s.io images import - >/dev/null
 }
 
 start_kubernetes() {
@@ -131,5 +135,5 @@ echo "starting Kubernetes" >&2
 start_kubernetes
 create_volumes
 wait_until kubectl --namespace kube-system rollout status deployment/coredns --timeout 5s
-QUIPU_TEST_MACHINE=$address "$@" &
+QUIPU_TEST_MACHINE=$address QUIPU_TEST_PREVIOUS_TREE=$work/previous "$@" &
 wait $!
