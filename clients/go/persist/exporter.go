@@ -160,6 +160,7 @@ func Start(config Config) (*Exporter, error) {
 	e.status.hidden.Store(config.Node != "")
 	e.store.registry.MustRegister(e.status.errors, e.status.rejected, e.status.exported)
 	e.maintain()
+	e.store.exporter.Store(e)
 
 	ctx, stop := context.WithCancel(context.Background())
 	e.stop, e.stopped, e.close = stop, ctx.Done(), sync.OnceValue(e.shutDown)
@@ -170,7 +171,8 @@ func Start(config Config) (*Exporter, error) {
 }
 
 // Close exports the remaining counts, and stops the background work. Call it after the last count, for example when
-// the HTTP server has shut down. It takes no context, because a service's context has usually ended by then.
+// the HTTP server has shut down, and before the shutdown of an OpenTelemetry MeterProvider, which discards its metrics.
+// It takes no context, because a service's context has usually ended by then.
 //
 // If Close fails, it also logs the error. Quipu may then lack some counts. They stay in the file, and the next process
 // that uses the directory exports them. Further calls return the same result.
@@ -180,6 +182,7 @@ func (e *Exporter) Close() error { return e.close() }
 // goroutines still count, and the next process finds those counts.
 func (e *Exporter) shutDown() error {
 	defer e.store.close()
+	e.store.exporter.Store(nil)
 	e.stop()
 	e.loops.Wait()
 	ctx, cancel := context.WithTimeout(context.Background(), e.config.CloseTimeout)

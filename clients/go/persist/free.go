@@ -50,8 +50,8 @@ func (st *store) free(isComplete bool) {
 		}
 		o := &s.original
 		switch absence := st.lastGather.Sub(o.read); {
-		case !isComplete:
-			return false
+		case !isComplete: // one collector that always fails must not keep all series
+			return absence >= maxAbsence && o.isDeletable
 		case o.isDeletable && absent > maxAbsent:
 			return absence >= minAbsence
 		default:
@@ -79,6 +79,9 @@ func (st *store) free(isComplete bool) {
 // must hold st.mu.
 func (st *store) release(s *series) {
 	s.family.hasFreed = true
+	if s.isCopy && s.original.created.After(s.family.freedCreated) {
+		s.family.freedCreated = s.original.created
+	}
 	if st.bySource[s.source] == s {
 		delete(st.bySource, s.source)
 	}

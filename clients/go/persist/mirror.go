@@ -33,7 +33,8 @@ type original struct {
 
 // mirrorResult holds the findings of store.mirror.
 type mirrorResult struct {
-	refused error // the last error of a series that the store has refused
+	refused  error // the last error of a series that the store has refused
+	lostOTel bool  // the metrics of OpenTelemetry's exporter were in the previous Gather, but not in this one
 	// Each metric appears at most once per process in these lists.
 	copied  []string // the metrics that count in this process, if store.logsCopies is set
 	dropped []string // those with a baseline for a series that appeared after the first Gather
@@ -43,6 +44,9 @@ type mirrorResult struct {
 // must have begun at the given time, and after the previous call. Older values look like a reset.
 func (st *store) mirror(g *gathered, read time.Time) (result mirrorResult) {
 	for _, family := range g.families {
+		if len(family.Metric) > 0 && isOTel(family.Metric[0]) {
+			st.lastOTel = read
+		}
 		k, ok := kindOf(family)
 		if !ok {
 			continue
@@ -57,8 +61,21 @@ func (st *store) mirror(g *gathered, read time.Time) (result mirrorResult) {
 			}
 		}
 	}
+	result.lostOTel = !st.lastOTel.IsZero() && st.lastOTel.Equal(st.lastGather) && st.lastOTel.Before(read)
 	st.lastGather = read
+	result.copied = append(result.copied, st.newlyCopiedVectors()...)
 	return result
+}
+
+// newlyCopiedVectors names the persistent vectors that have counted through an earlier series or curried vector.
+func (st *store) newlyCopiedVectors() (names []string) {
+	for _, v := range st.allVectors() {
+		if v.hasCopied.Load() && !v.loggedCopy {
+			v.loggedCopy = true
+			names = append(names, v.name)
+		}
+	}
+	return names
 }
 
 // kindOf reports whether a family is exported, and as what.
@@ -117,9 +134,12 @@ func (st *store) mirrorMetric(name string, k kind, m *dto.Metric, read time.Time
 
 // isOwn reports whether a metric counts in this process, although it may have no creation time.
 func (st *store) isOwn(name string, m *dto.Metric) bool {
-	// OpenTelemetry's Prometheus exporter adds this label to the metrics of the process's SDK.
-	isScope := func(l *dto.LabelPair) bool { return l.GetName() == "otel_scope_name" }
-	return slices.Contains(st.ownMetrics, name) || slices.ContainsFunc(m.Label, isScope)
+	return slices.Contains(st.ownMetrics, name) || isOTel(m)
+}
+
+// isOTel looks for the label that OpenTelemetry's Prometheus exporter adds to the metrics of the process's SDK.
+func isOTel(m *dto.Metric) bool {
+	return slices.ContainsFunc(m.Label, func(l *dto.LabelPair) bool { return l.GetName() == "otel_scope_name" })
 }
 
 // startCopy decides how much of the first value of a new series counts. It lowers s.original by that much, so that
@@ -134,7 +154,7 @@ func (st *store) startCopy(s, previous *series, result *mirrorResult) {
 		o.cumulative = cumulative
 		return
 	}
-	mayHaveReturned := !o.created.IsZero() && !o.isDeletable && st.hasFreed(s.Name)
+	mayHaveReturned := !o.isDeletable && st.mayHaveFreed(s.Name, o.created)
 	if !o.isExternal && !mayHaveReturned {
 		o.sample = sample{}
 		return

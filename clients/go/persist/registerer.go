@@ -1,15 +1,16 @@
 package persist
 
 import (
+	"context"
 	"errors"
-	"slices"
 
 	"github.com/prometheus/client_golang/prometheus"
 )
 
 // Registerer returns a registerer for code that creates its own metrics, such as middleware. It registers collectors
 // with r, and makes each [prometheus.CounterVec] and [prometheus.HistogramVec] persistent by replacing its MetricVec.
-// No other goroutine may use a vector during its registration.
+// No other goroutine may use a vector during its registration. Series and curried vectors that were made from it before
+// the registration are only copied.
 //
 // Other collectors are registered unchanged, and their values are copied into the file at each interval. These include
 // single counters, native histograms, and collectors that contain vectors. The [Exporter] logs their names once.
@@ -54,17 +55,17 @@ func (r registerer) registerVector(c prometheus.Collector, vec **prometheus.Metr
 	}
 	st.registry.Unregister(trial)
 
-	// If c was registered before, a probe would leave a series in the file and in Quipu.
-	if slices.ContainsFunc(st.allVectors(), func(v *vector) bool { return v.persistent.Value() == *vec }) {
+	if isPersistent(*vec) { // a probe would leave a series in the file and in Quipu
 		return st.registry.Register(c)
 	}
 	v, ok := inspectVector(*vec)
-	if !ok || st.hasCopied(v) {
+	if !ok || st.wasCopied(v) {
 		st.logsCopies.Store(true)
 		return st.registry.Register(c)
 	}
 	*vec = st.addVector(v)
 	v.drainOriginal()
+	v.isRegistered.Store(true)
 	return st.registry.Register(c)
 }
 
@@ -83,5 +84,11 @@ func (r registerer) MustRegister(cs ...prometheus.Collector) {
 	}
 }
 
-// Unregister implements prometheus.Registerer.
-func (r registerer) Unregister(c prometheus.Collector) bool { return r.store.registry.Unregister(c) }
+// Unregister implements prometheus.Registerer. It first copies the latest counts, which no later Gather would find.
+func (r registerer) Unregister(c prometheus.Collector) bool {
+	r.store.drainVectors()
+	if e := r.store.exporter.Load(); e != nil {
+		_ = e.gather(context.Background(), maxScrapeWait, new(gathered)) // the next interval reports a failing collector
+	}
+	return r.store.registry.Unregister(c)
+}

@@ -16,6 +16,7 @@ import (
 	"net/url"
 	"slices"
 	"strings"
+	"unicode/utf8"
 
 	"github.com/quipudb/quipu/clients/go/client"
 	"github.com/quipudb/quipu/clients/go/quipu"
@@ -136,7 +137,7 @@ func (st *store) baseOf(s *series) *base {
 		return b
 	}
 	r := st.restoration.Load()
-	if r == nil || !r.forScrape || r.isLarge[s.Name] || st.hasFreed(s.Name) {
+	if r == nil || !r.forScrape || r.isLarge[s.Name] || st.hasFreed(s.Name) || s.hasPredecessor {
 		return nil
 	}
 	// The series was created after the read, and this process has had no other with its labels.
@@ -162,6 +163,9 @@ func (st *store) populate() {
 			continue // the service may have deleted any of them
 		}
 		for _, t := range r.totals[name] {
+			if slices.ContainsFunc(t.labels, isAltered) {
+				continue // the service would use another series, and both would show the total
+			}
 			pairs, ok := v.labelsOf(t.labels)
 			if !ok || st.find(v.name, pairs) != nil || !v.canSelect(v.variableLabels(pairs)) {
 				continue
@@ -172,3 +176,6 @@ func (st *store) populate() {
 		}
 	}
 }
+
+// isAltered reports whether translateLabels may have replaced a character of a label's value.
+func isAltered(l quipu.Label) bool { return strings.ContainsRune(l.Value, utf8.RuneError) }

@@ -99,6 +99,10 @@ func (s *status) reportMirror(m mirrorResult) {
 		s.logger.Info("some metrics are only copied at each interval, so a crash loses their latest counts",
 			"metrics", m.copied)
 	}
+	if m.lostOTel {
+		s.logger.Warn("OpenTelemetry's metrics have vanished, and their latest counts with them; " +
+			"call Exporter.Close before MeterProvider.Shutdown")
+	}
 	for _, name := range m.dropped {
 		s.logger.Warn("a new series may be an external total, so its first value was not counted; "+
 			"if the metric counts in this process, add it to Config.OwnMetrics", "metric", name)

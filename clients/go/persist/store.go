@@ -28,9 +28,11 @@ type store struct {
 	registerMu  sync.Mutex                  // is held while a vector is registered
 	logsCopies  atomic.Bool                 // the user expects metrics to be persistent, so mirror names the others
 	restoration atomic.Pointer[restoration] // the latest, or nil
+	exporter    atomic.Pointer[Exporter]    // nil before Start and after Close
 
 	// These are guarded by Exporter.gatherTurn.
 	lastGather time.Time // when the last mirrored Gather began; zero before the first
+	lastOTel   time.Time // like lastGather, for the last one with a metric of OpenTelemetry's exporter
 	ownMetrics []string  // Config.OwnMetrics
 
 	// mu guards the fields below. client_golang holds the lock of a vector when it creates a series, so no vector
@@ -52,8 +54,10 @@ type store struct {
 
 // family is what a store remembers about all series with one name, including those that it has freed.
 type family struct {
-	name     string // in the registry
-	hasFreed bool   // guarded by store.mu
+	name string // in the registry
+	// These are guarded by store.mu.
+	hasFreed     bool
+	freedCreated time.Time // the latest creation time of a copied series that was freed
 	// These are guarded by Exporter.gatherTurn.
 	loggedCopy, loggedBaseline bool
 }
@@ -121,14 +125,10 @@ func (st *store) Collect(ch chan<- prometheus.Metric) {
 // addVector returns the persistent replacement for the MetricVec of v.
 func (st *store) addVector(v *vector) *prometheus.MetricVec {
 	vec := prometheus.NewMetricVec(v.desc, func(labelValues ...string) prometheus.Metric {
-		var m prometheus.Metric = new(counter)
-		if v.kind == histogramKind {
-			m = new(histogram)
-		}
-		st.initMetric(metricOf(m), v, prometheus.MakeLabelPairs(v.desc, labelValues))
-		return m
+		return v.newMetric(prometheus.MakeLabelPairs(v.desc, labelValues))
 	})
-	v.persistent = weak.Make(vec)
+	v.store, v.persistent = st, weak.Make(vec)
+	markPersistent(vec)
 	st.mu.Lock()
 	defer st.mu.Unlock()
 	_, _ = st.claim(v.name, v.kind) // mirror reports the error
@@ -178,12 +178,22 @@ func (st *store) hasFreed(name string) bool {
 	return f != nil && f.hasFreed
 }
 
-// hasCopied reports whether v has series that may have been copied during an earlier registration. They must not be
+// mayHaveFreed reports whether a copied series with this name in Quipu and this creation time may have been freed.
+func (st *store) mayHaveFreed(name string, created time.Time) bool {
+	st.mu.Lock()
+	defer st.mu.Unlock()
+	f := st.families[name]
+	return f != nil && !created.IsZero() && !created.After(f.freedCreated)
+}
+
+// wasCopied reports whether v has series that may have been copied during an earlier registration. They must not be
 // counted again.
-func (st *store) hasCopied(v *vector) bool {
+func (st *store) wasCopied(v *vector) bool {
+	name, _ := translateName(v.name, v.kind)
 	return slices.ContainsFunc(collect(v.original), func(m prometheus.Metric) bool {
-		s := st.find(v.name, valueOf(m).Label)
-		return s != nil && s.isCopy
+		value := valueOf(m)
+		s := st.find(v.name, value.Label)
+		return s != nil && s.isCopy || st.mayHaveFreed(name, createdOf(value).AsTime())
 	})
 }
 
@@ -269,6 +279,7 @@ func (st *store) add(s *series, name string, labels []*dto.LabelPair) (err error
 	}
 	s.Labels, s.Start = translateLabels(labels), st.nextStart()
 	s.source, s.family = sourceKey(name, labels), st.families[s.Name]
+	s.hasPredecessor = st.bySource[s.source] != nil
 	st.series = append(st.series, s)
 	st.bySource[s.source] = s
 	_ = st.save(s) // maintain tries again, and reports the error

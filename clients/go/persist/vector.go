@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"maps"
 	"reflect"
+	"runtime"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -20,6 +21,7 @@ const maxLabels = 64
 
 // vector is a CounterVec or HistogramVec whose MetricVec has been replaced by a persistent one.
 type vector struct {
+	store      *store
 	kind       kind
 	name       string
 	desc       *prometheus.Desc
@@ -32,8 +34,25 @@ type vector struct {
 	persistent weak.Pointer[prometheus.MetricVec]
 	populated  atomic.Pointer[restoration] // the last one whose series were added; see populate
 
+	isRegistered atomic.Bool // what original counts from now on is only copied
+	hasCopied    atomic.Bool // it has counted something since
+	loggedCopy   bool        // guarded by Exporter.gatherTurn
+
 	mu      sync.Mutex
 	drained map[prometheus.Metric]sample // the series of original, as drainOriginal last read them; guarded by mu
+}
+
+// persistentVecs has a weak.Pointer to each persistent MetricVec as a key. A vector can be in several registries.
+var persistentVecs sync.Map
+
+func markPersistent(vec *prometheus.MetricVec) {
+	persistentVecs.Store(weak.Make(vec), true)
+	runtime.AddCleanup(vec, func(p weak.Pointer[prometheus.MetricVec]) { persistentVecs.Delete(p) }, weak.Make(vec))
+}
+
+func isPersistent(vec *prometheus.MetricVec) bool {
+	_, ok := persistentVecs.Load(weak.Make(vec))
+	return ok
 }
 
 // The types of the series in the vectors that client_golang creates.
@@ -159,6 +178,16 @@ func (v *vector) variableLabels(pairs []*dto.LabelPair) prometheus.Labels {
 	return labels
 }
 
+// newMetric returns a persistent metric with the given constant and variable labels.
+func (v *vector) newMetric(labels []*dto.LabelPair) prometheus.Metric {
+	var m prometheus.Metric = new(counter)
+	if v.kind == histogramKind {
+		m = new(histogram)
+	}
+	v.store.initMetric(metricOf(m), v, labels)
+	return m
+}
+
 // drainOriginal adds the growth of the original vector's series to the persistent series with the same labels.
 func (v *vector) drainOriginal() {
 	vec := v.persistent.Value()
@@ -173,7 +202,9 @@ func (v *vector) drainOriginal() {
 		delete(deleted, m)
 	}
 	for m := range deleted { // through a curried vector
-		vec.Delete(v.drain(vec, m))
+		if labels := v.drain(vec, m); v.canSelect(labels) {
+			vec.Delete(labels)
+		}
 		delete(v.drained, m)
 	}
 	for _, m := range current {
@@ -190,10 +221,18 @@ func (v *vector) drain(vec *prometheus.MetricVec, m prometheus.Metric) prometheu
 	if isKnown && previous.equals(current) {
 		return labels
 	}
-	if target, err := vec.GetMetricWith(labels); err == nil {
-		metricOf(target).absorb(previous, current, value)
+	var target prometheus.Metric
+	if v.canSelect(labels) {
+		target, _ = vec.GetMetricWith(labels) // canSelect has made the same call
+	} else {
+		target = v.newMetric(value.Label)
 	}
+	metricOf(target).absorb(previous, current, value)
+	runtime.KeepAlive(target)
 	v.drained[m] = current
+	if v.isRegistered.Load() {
+		v.hasCopied.Store(true)
+	}
 	return labels
 }
 

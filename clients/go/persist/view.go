@@ -27,6 +27,7 @@ func (g *gathered) lacksBase(st *store) bool {
 
 // view returns what /metrics shows. It modifies g.
 func (g *gathered) view(st *store) []*dto.MetricFamily {
+	isComplete := st.isRestored()
 	for _, family := range g.families {
 		shown := family.Metric[:0]
 		for _, m := range family.Metric {
@@ -36,13 +37,15 @@ func (g *gathered) view(st *store) []*dto.MetricFamily {
 			} else if b := st.baseOf(s); b != nil {
 				// The gathered value may be older than the base, so read it again.
 				shown = append(shown, withSample(m, s.Bounds, b.plus(s.Bounds, st.read(s).sample(s.Kind))))
+			} else {
+				isComplete = false
 			}
 		}
 		family.Metric = shown
 	}
 	families := slices.DeleteFunc(g.families, func(family *dto.MetricFamily) bool { return len(family.Metric) == 0 })
 
-	status := restoredStatus(st.isRestored())
+	status := restoredStatus(isComplete)
 	i, _ := slices.BinarySearchFunc(families, status, func(a, b *dto.MetricFamily) int {
 		return strings.Compare(a.GetName(), b.GetName())
 	})
@@ -56,7 +59,7 @@ func restoredStatus(isRestored bool) *dto.MetricFamily {
 	}
 	return &dto.MetricFamily{
 		Name:   proto.String(statusPrefix + "restored"),
-		Help:   proto.String("1 if the node has its previous values, and 0 while its counters and histograms are hidden."),
+		Help:   proto.String("1 if the node has its previous values, and 0 while any counter or histogram is hidden."),
 		Type:   dto.MetricType_GAUGE.Enum(),
 		Metric: []*dto.Metric{{Gauge: &dto.Gauge{Value: &value}}},
 	}

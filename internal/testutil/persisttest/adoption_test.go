@@ -311,3 +311,35 @@ func TestChurn(t *testing.T) {
 		}
 	})
 }
+
+func TestAlteredLabelIsShownOnce(t *testing.T) {
+	run(t, func(w *world) {
+		p := w.startProcess()
+		p.counterVec("c_total", "url").WithLabelValues("/a\tb").Add(100)
+		p.stop()
+		p = w.startProcess()
+		c := p.counterVec("c_total", "url")
+		p.shown()
+		c.WithLabelValues("/a\tb").Inc()
+		p.shown().are("c_total{url=\"/a\tb\"} 101")
+	})
+}
+
+func TestHiddenSeriesIsReported(t *testing.T) {
+	run(t, func(w *world) {
+		p := w.startProcess()
+		c := p.counterVec("c_total", "n")
+		c.WithLabelValues("old").Inc()
+		p.shown()
+		c.Reset()
+		runtime.GC()
+		pass(3 * interval)
+		w.down.Store(true)
+		c.WithLabelValues("500").Add(100)
+		pass(time.Minute)
+		p.shown().include("quipu_persist_restored 0")
+		w.down.Store(false)
+		pass(time.Minute)
+		p.shown().include("quipu_persist_restored 1\n" + `c_total{n="500"} 100`)
+	})
+}
