@@ -32,11 +32,15 @@ def next_month(now):
 
 
 check([admits(plan("ida", 100, 500), amount) for amount in (440, 441)], [True, False])
+check(balance([Quota("calls/ida", "minute", limit=5, amount=1), *reversed(plan("ida", 100, 500))]), 440)
 check([row.value for row in quipu.usage("tokens", subject="bob", step="total").rows if row.value], [])
 quipu.settle("job-3", 10, quotas=plan("ida", 100, 500))
 
 first = move_clock(next_month(datetime.now(timezone.utc)))
-check(overage_to_invoice(first), {})
+try:
+    check(overage_to_invoice(first), "an error")
+except RuntimeError as error:
+    check(str(error), "the month is not final yet")
 check([allowance_with_rollover(customer, 100, first) for customer in ("ida", "eve", "idle")], [130, 100, 200])
 charge("ida", plan("ida", 130, 500), 20, "job-6")
 charge("eve", quotas, 105, "job-7")
