@@ -4,31 +4,44 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"regexp"
+	"slices"
 	"strings"
+
+	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/quipudb/quipu/internal/tablestore/table"
 )
 
-// maxSnapshotAge is the number of transactions after which a snapshot is reported. Each of Quipu's commits leaves
-// a dead row that vacuum cannot remove while an older snapshot exists.
-const maxSnapshotAge = 100_000
+// The kinds of findings. docs/guides/postgresql.md lists them.
+const (
+	kindFsync               = "fsync"
+	kindFullPageWrites      = "full_page_writes"
+	kindAutovacuum          = "autovacuum"
+	kindAsynchronousStandby = "asynchronous_standby"
+	kindMissingStandby      = "missing_standby"
+	kindWildcardStandby     = "wildcard_standby"
+	kindOldSnapshot         = "old_snapshot"
+	kindIgnoredSetting      = "ignored_setting"
+	kindUnchecked           = "unchecked"
+)
 
-// selectSettings reads only what every role may see.
-const selectSettings = `select
-	current_setting('fsync')::boolean, current_setting('full_page_writes')::boolean,
-	current_setting('autovacuum')::boolean,
-	current_setting('synchronous_standby_names'), exists (select from pg_stat_replication)`
+var _ table.Inspector = (*Table)(nil)
 
-const selectOldestSnapshot = `select holder, age(xid) from (
-	select 'the session with PID ' || pid, backend_xid from pg_stat_activity
-	union all select 'the session with PID ' || pid, backend_xmin from pg_stat_activity
-		where datname is null or datname = current_database()
-	union all select 'the replication slot ' || slot_name, xmin from pg_replication_slots
-	union all select 'the prepared transaction ' || gid, transaction from pg_prepared_xacts
-) as snapshot (holder, xid) where age(xid) > $1 order by 2 desc limit 1`
+// FindingKinds implements [table.Inspector].
+func (*Table) FindingKinds() []string {
+	return []string{
+		kindFsync, kindFullPageWrites, kindAutovacuum, kindAsynchronousStandby, kindMissingStandby, kindWildcardStandby,
+		kindOldSnapshot, kindIgnoredSetting, kindUnchecked,
+	}
+}
 
-// Check reports the settings of the primary that endanger counts, and what would keep a node from starting.
-// It cannot see replication below PostgreSQL, such as that of a disk.
+// Inspect implements [table.Inspector]. It cannot see replication below PostgreSQL, such as that of a disk.
+func (t *Table) Inspect(ctx context.Context) ([]table.Finding, error) {
+	return inspect(ctx, t.blobs) // the other pools fill up while commits wait for a standby
+}
+
+// Check reports what [Table.Inspect] does, and what would keep a node from starting or from writing.
 func Check(ctx context.Context, cfg Config) ([]table.Finding, error) {
 	pools, err := newPools(cfg, 1)
 	if err != nil {
@@ -37,51 +50,172 @@ func Check(ctx context.Context, cfg Config) ([]table.Finding, error) {
 	defer closePools(pools...)
 	p := pools[0]
 
-	var fsync, fullPageWrites, autovacuum, hasStandby bool
-	var standbyNames string
-	settings := []any{&fsync, &fullPageWrites, &autovacuum, &standbyNames, &hasStandby}
-	if _, err := p.run(ctx, statement{sql: selectSettings, scan: settings}); err != nil {
+	findings, err := inspect(ctx, p)
+	if err != nil {
 		remedy := "check the connection string, and that one of its hosts accepts writes"
 		return []table.Finding{{Problem: err.Error(), Remedy: remedy}}, nil
 	}
-	var findings []table.Finding
-	report := func(found bool, problem, remedy string) {
-		if found {
-			findings = append(findings, table.Finding{Problem: problem, Remedy: remedy})
-		}
-	}
-	report(!fsync, "fsync is off, so a power loss can lose acknowledged counts", "turn it on")
-	report(!fullPageWrites, "full_page_writes is off, so a power loss can corrupt the tables",
-		"turn it on, unless the storage never writes part of a page")
-	report(!autovacuum, "autovacuum is off, so the tables grow with each commit", "turn it on")
-	synchronous := standbyNames != ""
-	report(hasStandby && !synchronous, "no standby is synchronous, so a failover loses acknowledged counts",
-		"set synchronous_standby_names, or never promote a standby")
-	report(synchronous && !hasStandby, "no standby is connected, so every commit waits for one",
-		"start the standby that synchronous_standby_names requires")
-	report(strings.Contains(standbyNames, "*"),
-		"synchronous_standby_names contains *, so a WAL archiver can confirm a commit that no standby has",
-		"list the standbys by name")
-
-	var holder string
-	var age int
-	rows, err := p.run(ctx, statement{sql: selectOldestSnapshot, args: []any{maxSnapshotAge}, scan: []any{&holder, &age}})
-	if err != nil {
-		return nil, err
-	}
-	report(rows > 0, fmt.Sprintf("%s has kept a snapshot for %d transactions, so the tables keep growing", holder, age),
-		"end it, or give Quipu a server without long transactions")
-
 	_, err = checkSchema(ctx, p)
 	if finding, ok := errors.AsType[table.Finding](err); ok {
 		return append(findings, finding), nil
-	} else if err != nil || synchronous && !hasStandby {
+	}
+	if err != nil || slices.ContainsFunc(findings, func(f table.Finding) bool { return f.Kind == kindMissingStandby }) {
 		return findings, err
 	}
-
 	if _, err := p.run(ctx, statement{sql: "update $schema.heads set epoch = epoch where shard = 0"}); err != nil {
-		report(true, "a test write failed: "+err.Error(), "check that synchronous_standby_names matches the "+
-			"application_name of a standby in pg_stat_replication, and that no session has locked the tables")
+		findings = append(findings, table.Finding{
+			Problem: "a test write failed: " + err.Error(),
+			Remedy:  "check that enough standbys are streaming, and that no session has locked the tables",
+		})
 	}
 	return findings, nil
+}
+
+// inspection collects findings.
+type inspection struct{ findings []table.Finding }
+
+func (in *inspection) report(kind, problem, remedy string) {
+	in.findings = append(in.findings, table.Finding{Kind: kind, Problem: problem, Remedy: remedy})
+}
+
+// inspect reads only what every role may see by default.
+func inspect(ctx context.Context, p *pool) ([]table.Finding, error) {
+	var in inspection
+	for _, check := range []func(context.Context, *pool) error{in.checkSettings, in.checkSnapshots} {
+		err := check(ctx, p)
+		_, cannotConnect := errors.AsType[*pgconn.ConnectError](err)
+		switch {
+		case hasCode(err, classSchemaOrGrant, classUnsupported) && !cannotConnect:
+			in.report(kindUnchecked, "a check cannot run: "+err.Error(), "let the role read that view")
+		case err != nil:
+			return nil, err
+		}
+	}
+	in.checkURL(p.cfg)
+	return in.findings, nil
+}
+
+// selectSettings also lists the names of all replication connections, and of those that may be standbys.
+//
+// Without the privileges of pg_read_all_stats, the state of a connection is null. Other views then still identify a
+// logical subscriber, which has a database, and a base backup. A WAL archiver differs from a standby only by its name.
+const selectSettings = `select
+	current_setting('fsync')::boolean, current_setting('full_page_writes')::boolean,
+	current_setting('autovacuum')::boolean, current_setting('synchronous_standby_names'),
+	array(select application_name from pg_stat_replication),
+	array(select distinct sender.application_name from pg_stat_replication as sender join pg_stat_activity using (pid)
+		where datid is null and (sender.state is null or replay_lsn is not null)
+		and pid not in (select pid from pg_stat_progress_basebackup)
+		and not exists (select from pg_replication_slots where active_pid = pid and slot_name like 'pg\_basebackup\_%')
+		and sender.application_name !~ '^(pg_basebackup|pg_receivewal|barman_.*)$'
+		order by 1),
+	pg_has_role('pg_read_all_stats', 'usage')`
+
+func (in *inspection) checkSettings(ctx context.Context, p *pool) error {
+	var fsync, fullPageWrites, autovacuum bool
+	var r replication
+	scan := []any{&fsync, &fullPageWrites, &autovacuum, &r.setting, &r.senders, &r.standbys, &r.seesStates}
+	if _, err := p.run(ctx, statement{sql: selectSettings, scan: scan}); err != nil {
+		return err
+	}
+	if !fsync {
+		in.report(kindFsync, "fsync is off, so a power loss can lose acknowledged counts", "turn it on")
+	}
+	if !fullPageWrites {
+		in.report(kindFullPageWrites, "full_page_writes is off, so a power loss can corrupt the tables",
+			"turn it on, unless the storage never writes part of a page")
+	}
+	if !autovacuum {
+		in.report(kindAutovacuum, "autovacuum is off, so the tables grow with each commit", "turn it on")
+	}
+	in.checkReplication(r)
+	return nil
+}
+
+// replication is what selectSettings shows of the standbys.
+type replication struct {
+	setting           string // synchronous_standby_names
+	senders, standbys []string
+	seesStates        bool
+}
+
+// standbyName matches a name in synchronous_standby_names. It also matches the keywords and the number.
+var standbyName = regexp.MustCompile(`"(?:[^"]|"")*"|[^\s,()"]+`)
+
+// isSynchronous reports whether the setting lists a name.
+func (r replication) isSynchronous(name string) bool {
+	return slices.ContainsFunc(standbyName.FindAllString(r.setting, -1), func(listed string) bool {
+		listed = strings.ReplaceAll(strings.Trim(listed, `"`), `""`, `"`)
+		return listed == "*" || strings.EqualFold(listed, name)
+	})
+}
+
+func (in *inspection) checkReplication(r replication) {
+	switch {
+	case r.setting != "" && !slices.ContainsFunc(r.senders, r.isSynchronous):
+		in.report(kindMissingStandby, "no synchronous standby is connected, so every commit waits for one",
+			"start the standby, and check that synchronous_standby_names has its application_name")
+	case len(r.standbys) > 0 && !slices.ContainsFunc(r.standbys, r.isSynchronous):
+		problem := fmt.Sprintf("no standby is synchronous, so a failover to %s loses acknowledged counts",
+			strings.Join(r.standbys, " or "))
+		remedy := "set synchronous_standby_names or Patroni's synchronous_mode, or never promote a standby"
+		if !r.seesStates {
+			remedy += "; if that is a WAL archiver, grant pg_read_all_stats to Quipu's role, which cannot tell otherwise"
+		}
+		in.report(kindAsynchronousStandby, problem, remedy)
+	}
+	if strings.Contains(r.setting, "*") {
+		in.report(kindWildcardStandby,
+			"synchronous_standby_names contains *, so a WAL archiver can confirm a commit that no standby has",
+			"list the standbys by name")
+	}
+}
+
+// maxDeadRows is the number of old versions of the heads at which a snapshot is reported. Each commit leaves one, which
+// cannot be removed while an older snapshot exists. The age of a snapshot alone would not do, because on a busy server
+// it soon counts many transactions of other applications.
+const maxDeadRows = 5000
+
+// selectOldestSnapshot prefers the holder of a transaction ID, because that is also the xmin of all later sessions.
+const selectOldestSnapshot = `with session as (
+	select format('the transaction with PID %s (role %s, application %L)', pid, usename, application_name) as name,
+		datname, backend_xid, backend_xmin
+	from pg_stat_activity where pid not in (select pid from pg_stat_progress_vacuum)
+)
+select name from (
+	select name, backend_xid, 1 from session
+	union all select format('the prepared transaction %L', gid), transaction, 1 from pg_prepared_xacts
+	union all select 'the replication slot ' || slot_name, xmin, 2 from pg_replication_slots
+	union all select name, backend_xmin, 3 from session where datname is null or datname = current_database()
+) as holder (name, xid, rank)
+where age(xid) > $2
+	and (select n_dead_tup from pg_stat_user_tables where schemaname = $1 and relname = 'heads') > $2
+order by age(xid) desc, rank, name limit 1`
+
+func (in *inspection) checkSnapshots(ctx context.Context, p *pool) error {
+	var holder string
+	rows, err := p.run(ctx, statement{
+		sql: selectOldestSnapshot, args: []any{p.cfg.Schema, maxDeadRows}, scan: []any{&holder},
+	})
+	if err == nil && rows > 0 {
+		in.report(kindOldSnapshot, holder+" keeps vacuum from removing old rows, so the tables keep growing",
+			"let it finish, or end it if it was forgotten")
+	}
+	return err
+}
+
+// ignoredSetting matches the settings of a connection string that [Config.parse], newPools or the prelude override.
+var ignoredSetting = regexp.MustCompile(`\b(pool_(max|min|min_idle)_conns|default_query_exec_mode|lock_timeout)\b|` +
+	`\bsynchronous_commit\s*(=|%3D)\s*'?(off|local|remote_write)|` +
+	`\btarget_session_attrs\s*=\s*'?(read-only|standby|prefer-standby)`)
+
+func (in *inspection) checkURL(cfg Config) {
+	for _, setting := range ignoredSetting.FindAllString(cfg.URL, -1) {
+		in.report(kindIgnoredSetting, fmt.Sprintf("Quipu ignores %s in the connection string", setting),
+			"remove it, and restart the node")
+	}
+	if _, err := cfg.parseCurrent(); err != nil {
+		in.report(kindIgnoredSetting, "new connections use the settings from the node's start, because "+err.Error(),
+			"correct that, or restart the node")
+	}
 }

@@ -20,10 +20,10 @@ import (
 // Config selects a schema of a PostgreSQL database.
 type Config struct {
 	// URL is a connection string of libpq, either a URL or keyword/value pairs. It may list several hosts, of which
-	// the driver uses the one that accepts writes. No error contains its password.
+	// the driver uses the one that accepts writes. No error contains its password. Each new connection reads the files
+	// that it names, such as certificates, so that they can be rotated.
 	URL string
-	// URLFile, if not empty, is the file from which URL was read. Each new connection takes its user and password from
-	// there, so that they can be rotated.
+	// URLFile, if not empty, is the file from which URL was read. Each new connection reads that too.
 	URLFile string
 	// Schema holds Quipu's tables. It consists of lower-case letters, digits and underscores.
 	Schema string
@@ -32,7 +32,8 @@ type Config struct {
 	// AcceptCopy makes Init adopt a schema that was copied or renamed. See [table.CheckLocation].
 	AcceptCopy bool
 
-	dial pgconn.DialFunc // replaces the default in tests
+	origin origin          // set by newPools
+	dial   pgconn.DialFunc // replaces the default in tests
 }
 
 var (
@@ -55,7 +56,7 @@ func (c Config) Location() (string, error) {
 	if err != nil {
 		return "", err
 	}
-	return cmp.Or(parsed.ConnConfig.Database, parsed.ConnConfig.User) + "/" + c.Schema, nil
+	return originOf(parsed.ConnConfig).database + "/" + c.Schema, nil
 }
 
 // parse returns the settings of a pool. They keep no state in a session, which PgBouncer would lose.
@@ -84,11 +85,9 @@ func (c Config) parse() (*pgxpool.Config, error) {
 	if c.dial != nil {
 		conn.DialFunc = c.dial
 	}
-	parsed.PingTimeout = c.Timeout
-	parsed.MaxConnLifetimeJitter = parsed.MaxConnLifetime / 2 // reconnecting is slow while the first host is down
-	if c.URLFile != "" {
-		parsed.BeforeConnect = c.refreshCredentials
-	}
+	parsed.PingTimeout = cmp.Or(parsed.PingTimeout, c.Timeout)
+	// Reconnecting is slow while the first host is down, so the connections must not all expire together.
+	parsed.MaxConnLifetimeJitter = cmp.Or(parsed.MaxConnLifetimeJitter, parsed.MaxConnLifetime/2)
 	return parsed, nil
 }
 
@@ -104,16 +103,43 @@ func printedValues(conn *pgx.ConnConfig) []string {
 	return values
 }
 
-// refreshCredentials gives conn the user and password in c.URLFile. It keeps the earlier ones if that file is
-// unusable, or now names another database.
-func (c Config) refreshCredentials(_ context.Context, conn *pgx.ConnConfig) error {
-	text, err := os.ReadFile(c.URLFile)
-	c.URL = strings.TrimSpace(string(text))
-	if err != nil || c.URL == "" {
-		return nil
+// parseCurrent is like parse, but first reads URLFile again. It fails if that now selects other data.
+func (c Config) parseCurrent() (*pgx.ConnConfig, error) {
+	current := c
+	if c.URLFile != "" {
+		text, err := os.ReadFile(c.URLFile)
+		if err != nil {
+			return nil, err
+		}
+		if current.URL = strings.TrimSpace(string(text)); current.URL == "" {
+			return nil, fmt.Errorf("%s is empty", c.URLFile)
+		}
 	}
-	if now, err := c.parse(); err == nil && now.ConnConfig.Host == conn.Host && now.ConnConfig.Database == conn.Database {
-		conn.User, conn.Password = now.ConnConfig.User, now.ConnConfig.Password
+	parsed, err := current.parse()
+	if err != nil {
+		return nil, err
+	}
+	if originOf(parsed.ConnConfig) != c.origin {
+		return nil, errors.New("the connection string now names another first host or another database")
+	}
+	return parsed.ConnConfig, nil
+}
+
+// origin is the part of a connection string that a running node never changes.
+type origin struct {
+	host, database string
+	port           uint16
+}
+
+func originOf(conn *pgx.ConnConfig) origin {
+	return origin{conn.Host, cmp.Or(conn.Database, conn.User), conn.Port}
+}
+
+// refresh gives a new connection the current settings. If those are unusable, as while a certificate and its key are
+// being replaced, it keeps the ones from the start. [Table.Inspect] reports that.
+func (c Config) refresh(_ context.Context, conn *pgx.ConnConfig) error {
+	if current, err := c.parseCurrent(); err == nil {
+		*conn = *current
 	}
 	return nil
 }

@@ -32,6 +32,8 @@ func newPools(cfg Config, sizes ...int32) (pools []*pool, err error) {
 	if err != nil {
 		return nil, err
 	}
+	cfg.origin = originOf(parsed.ConnConfig)
+	parsed.BeforeConnect = cfg.refresh
 	for _, size := range sizes {
 		settings := parsed.Copy()
 		settings.MaxConns, settings.MinConns, settings.MinIdleConns = size, 0, 0
@@ -201,6 +203,7 @@ const (
 	codeUndefinedTable = "42P01"
 	codeDuplicateTable = "42P07"
 
+	classUnsupported   = "0A"
 	classAuthorization = "28"
 	classDatabaseName  = "3D"
 	classSchemaOrGrant = "42"

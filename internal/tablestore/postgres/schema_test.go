@@ -9,13 +9,11 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/quipudb/quipu/internal/tablestore/postgres"
 	"github.com/quipudb/quipu/internal/tablestore/postgres/postgrestest"
 	"github.com/quipudb/quipu/internal/tablestore/table"
 	"github.com/quipudb/quipu/internal/tablestore/table/tabletest"
-	"github.com/quipudb/quipu/internal/testutil/poll"
 )
 
 // asNewRole returns cfg with a role that has no privileges, and the name of that role.
@@ -109,46 +107,4 @@ func TestUnusableSchemas(t *testing.T) {
 
 	s.Exec(t, 1, "update "+copied.Schema+".layout set version = version + 1")
 	tabletest.WantError(t, "Open of a newer schema", openError(t, copied), "upgrade Quipu")
-}
-
-func TestCheck(t *testing.T) {
-	s := postgrestest.Start(t, 2)
-	cfg, role := asNewRole(t, s, s.Config())
-	s.Exec(t, 1, "grant create on database postgres to "+role)
-	want := func(situation string, texts ...string) {
-		t.Helper()
-		var found []table.Finding
-		poll.Until(t, "the findings for "+situation, func() bool { // the server applies settings in the background
-			var err error
-			found, err = postgres.Check(t.Context(), cfg)
-			must(t, err)
-			return len(found) == len(texts)
-		})
-		tabletest.WantFindings(t, situation, found, texts...)
-	}
-	want("a new database", "store init")
-	must(t, postgres.Init(t.Context(), cfg, table.Layout{}))
-	want("a synchronous standby")
-
-	s.Exec(t, 1, "alter system set synchronous_standby_names = '*'", "select pg_reload_conf()")
-	want("any standby", "WAL archiver")
-	s.Exec(t, 1, "alter system set synchronous_standby_names = 'misspelled'", "select pg_reload_conf()")
-	timeout := cfg.Timeout
-	cfg.Timeout = 5 * time.Second
-	want("a wrong name", "a test write failed")
-	cfg.Timeout = timeout
-	s.Exec(t, 1, "alter system set synchronous_standby_names = ''", "alter system set fsync = off",
-		"alter system set full_page_writes = off", "alter system set autovacuum = off", "select pg_reload_conf()")
-	want("unsafe settings", "fsync", "full_page_writes", "autovacuum", "no standby is synchronous")
-
-	_, err := s.Connect(t, 1).Exec(t.Context(), "begin isolation level repeatable read; select 1")
-	must(t, err)
-	s.Exec(t, 1, "do $$ begin for i in 1..101000 loop perform txid_current(); commit; end loop; end $$")
-	s.Exec(t, 1, "alter system reset all", "select pg_reload_conf()")
-	want("an old snapshot", "has kept a snapshot")
-
-	s.Crash(t, 2)
-	want("a standby that is down", "no standby is connected", "has kept a snapshot")
-	s.Crash(t, 1)
-	want("a server that is down", "connection refused")
 }

@@ -4,12 +4,19 @@
 // the standby has it. However, other sessions can see it earlier: as soon as its wait is canceled, or after a restart
 // of the primary. A failover then loses it. A call that must find only durable data therefore writes too, because
 // its own commit waits for the standby to have all earlier ones.
+//
+// Each commit leaves an old version of its head. While any session has an old snapshot, they remain, and a lookup by
+// the primary key visits them all. The driver therefore first looks where it last saw the head, by the system column
+// ctid. That is only a hint: every statement still checks the key, and uses the index if the row is elsewhere.
 package postgres
 
 import (
 	"context"
 	"fmt"
+	"sync/atomic"
 	"time"
+
+	"github.com/jackc/pgx/v5/pgtype"
 
 	"github.com/quipudb/quipu/internal/tablestore/table"
 )
@@ -26,6 +33,8 @@ const (
 type Table struct {
 	heads, blobs, heartbeats *pool
 	layout                   table.Layout
+
+	hints [table.MaxShards]atomic.Pointer[pgtype.TID] // the last known ctid of each head, or nil
 }
 
 var _ table.Table = (*Table)(nil)
@@ -59,11 +68,15 @@ func (t *Table) Now(ctx context.Context) (now time.Time, err error) {
 	return now, err
 }
 
-const headColumns = "epoch, token, version, owner, state"
+const headColumns = "epoch, token, version, owner, state, ctid"
+
+// readHeadSQL runs its second part only if the first finds nothing.
+const readHeadSQL = "select " + headColumns + " from $schema.heads where shard = $1 and ctid = $2 " +
+	"union all select " + headColumns + " from $schema.heads where shard = $1 limit 1"
 
 // ReadHead implements [table.Heads].
 func (t *Table) ReadHead(ctx context.Context, shard int) (table.Head, error) {
-	return t.readHead(ctx, shard, "select "+headColumns+" from $schema.heads where shard = $1")
+	return t.readHead(ctx, shard, readHeadSQL, t.hints[shard].Load())
 }
 
 // ReadHeadSerial implements [table.Heads]. Its write waits for a CAS in progress, and for the standby.
@@ -71,11 +84,13 @@ func (t *Table) ReadHeadSerial(ctx context.Context, shard int) (table.Head, erro
 	return t.readHead(ctx, shard, "update $schema.heads set epoch = epoch where shard = $1 returning "+headColumns)
 }
 
-func (t *Table) readHead(ctx context.Context, shard int, sql string) (table.Head, error) {
+func (t *Table) readHead(ctx context.Context, shard int, sql string, moreArgs ...any) (table.Head, error) {
 	var head table.Head
 	var token []byte
+	var ctid pgtype.TID
 	rows, err := t.heads.run(ctx, statement{
-		sql: sql, args: []any{shard}, scan: []any{&head.Epoch, &token, &head.Version, &head.Owner, &head.State},
+		sql: sql, args: append([]any{shard}, moreArgs...),
+		scan: []any{&head.Epoch, &token, &head.Version, &head.Owner, &head.State, &ctid},
 	})
 	if err != nil {
 		return table.Head{}, err
@@ -83,6 +98,7 @@ func (t *Table) readHead(ctx context.Context, shard int, sql string) (table.Head
 	if rows == 0 {
 		return table.Head{}, fmt.Errorf("PostgreSQL has no head of shard %d", shard)
 	}
+	t.hints[shard].Store(&ctid)
 	copy(head.Token[:], token)
 	return head, nil
 }
@@ -115,14 +131,14 @@ func (t *Table) Acquire(ctx context.Context, shard int, epoch uint64, token tabl
 // updateSQL writes the slots only if it has updated the head.
 const updateSQL = `with head as (
 	update $schema.heads set version = version + 1, state = $5, owner = case when $6 then null else owner end
-	where shard = $1 and epoch = $2 and token = $3 and version = $4
-	returning shard
+	where shard = $1 and epoch = $2 and token = $3 and version = $4 and ($9::tid is null or ctid = $9)
+	returning shard, ctid
 ), written as (
 	insert into $schema.slots (shard, index, data)
 	select shard, index, data from head, unnest($7::integer[], $8::bytea[]) as slot (index, data)
 	on conflict (shard, index) do update set data = excluded.data
 )
-select from head`
+select ctid from head`
 
 // Update implements [table.Heads].
 func (t *Table) Update(ctx context.Context, shard int, fence table.Fence, u table.Update) (bool, error) {
@@ -131,11 +147,26 @@ func (t *Table) Update(ctx context.Context, shard int, fence table.Fence, u tabl
 		indexes[i], data[i] = int32(slot.Index), slot.Data
 		size += len(slot.Data)
 	}
-	rows, err := t.heads.run(ctx, statement{
-		sql: updateSQL, bytes: size,
-		args: []any{shard, int64(fence.Epoch), fence.Token[:], int64(fence.Version), u.State, u.Release, indexes, data},
-	})
-	return err == nil && rows == 1, err
+	update := func(hint *pgtype.TID) (bool, error) {
+		var ctid pgtype.TID
+		rows, err := t.heads.run(ctx, statement{
+			sql: updateSQL, bytes: size, scan: []any{&ctid},
+			args: []any{
+				shard, int64(fence.Epoch), fence.Token[:], int64(fence.Version), u.State, u.Release, indexes, data, hint,
+			},
+		})
+		if err != nil || rows == 0 {
+			return false, err
+		}
+		t.hints[shard].Store(&ctid)
+		return true, nil
+	}
+	if hint := t.hints[shard].Load(); hint != nil {
+		if applied, err := update(hint); applied || err != nil {
+			return applied, err
+		}
+	}
+	return update(nil)
 }
 
 // PutBlob implements [table.Blobs]. A repeated call writes too, because the standby may lack the first one.

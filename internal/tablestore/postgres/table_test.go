@@ -113,11 +113,17 @@ func TestTLS(t *testing.T) {
 		return cfg
 	}
 
-	postgrestest.Open(t, trusting(files.CA), table.Layout{Shards: 1})
+	db := postgrestest.Open(t, trusting(files.CA), table.Layout{Shards: 1})
 	const encrypted = "select from pg_stat_ssl join pg_stat_activity using (pid) where application_name = 'quipu' and ssl"
 	if s.Exec(t, 1, encrypted) == 0 {
 		t.Error("the driver has no encrypted connection")
 	}
+
+	// New connections trust a new CA.
+	testcert.NewAuthority(t).WriteFiles(t, s.Dir)
+	s.Crash(t, 1)
+	s.Restart(t)
+	poll.UntilNoError(t, "a connection with the new CA", func() error { return errorOf(db.ReadHead(t.Context(), 0)) })
 
 	// Waiting does not help against a wrong certificate.
 	_, err := postgres.Open(t.Context(), trusting(testcert.NewAuthority(t).WriteFiles(t, t.TempDir()).CA))

@@ -174,4 +174,16 @@ type Heartbeat struct {
 const MaxHeartbeats = 1024
 
 // Finding is a problem that a driver's check found in the database's configuration.
-type Finding struct{ Problem, Remedy string }
+type Finding struct {
+	// Kind is set only by an Inspector. It is a value for a metric's label.
+	Kind            string
+	Problem, Remedy string
+}
+
+// Inspector is a Table whose database a running node checks regularly.
+type Inspector interface {
+	// Inspect returns the current findings. It only reads. A finding's text stays the same for as long as it lasts.
+	Inspect(ctx context.Context) ([]Finding, error)
+	// FindingKinds returns every Kind that Inspect can report.
+	FindingKinds() []string
+}
