@@ -54,7 +54,7 @@ func (c *Caller) log(level slog.Level, message, action, target string, extra ...
 	}
 	record := slog.NewRecord(c.guard.now(), level, message, 0)
 	record.AddAttrs(
-		slog.String("action", action), slog.String("target", redact(target[:min(len(target), maxTargetBytes)])),
+		slog.String("action", action), slog.String("target", Redact(target[:min(len(target), maxTargetBytes)])),
 		slog.String("token", name), slog.String("client", c.addr),
 	)
 	record.AddAttrs(extra...)

@@ -29,7 +29,7 @@ func Parse(data []byte) (set *Set, err error) {
 		set, err = NewSet(file.Tokens)
 	}
 	if err != nil {
-		return nil, errors.New("invalid token file: " + redact(err.Error()))
+		return nil, errors.New("invalid token file: " + Redact(err.Error()))
 	}
 	return set, nil
 }
@@ -76,7 +76,7 @@ func Revoke(path, name string) error {
 	return updateFile(path, func(tokens []Token) ([]Token, error) {
 		i := indexOf(tokens, name)
 		if i < 0 {
-			return nil, fmt.Errorf("%s has no token named %q: see quipu token list", path, redact(name))
+			return nil, fmt.Errorf("%s has no token named %q: see quipu token list", path, Redact(name))
 		}
 		return slices.Delete(tokens, i, i+1), nil
 	})

@@ -75,8 +75,8 @@ var (
 	secretPattern = regexp.MustCompile(secretPrefix + `[0-9a-f]{16,}`)
 )
 
-// redact hides the secrets in text, in case one was entered in the wrong place.
-func redact(text string) string { return secretPattern.ReplaceAllString(text, secretPrefix+"***") }
+// Redact hides the secrets in text, in case one was entered in the wrong place.
+func Redact(text string) string { return secretPattern.ReplaceAllString(text, secretPrefix+"***") }
 
 // GenerateSecret returns a new secret, and stores its hash in t. The secret has 256 random bits, so a
 // fast hash without a salt is enough to protect it.

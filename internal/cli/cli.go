@@ -97,7 +97,7 @@ func Run(args []string, version string) int {
 		printFatal("json", err)
 		return exitUsage
 	} else if err != nil {
-		parser.Errorf("%s", err)
+		parser.Errorf("%s", redactSecrets(err.Error()))
 		fmt.Fprintln(os.Stderr, "see:", helpCommand(err))
 		return exitUsage
 	}

@@ -65,15 +65,7 @@ func (f *tokenFlags) token() (string, error) {
 	if path == "" {
 		return token, nil
 	}
-	var files credentialReader
-	token = strings.TrimSpace(string(files.read(path)))
-	if pathErr, ok := errors.AsType[*os.PathError](files.err); ok {
-		files.err = pathErr.Err // omit the path, which may be a token that was given to the wrong flag
-	}
-	if files.err != nil {
-		return "", fmt.Errorf("--token-file: %w", files.err)
-	}
-	return token, nil
+	return readSecret("--token-file", path)
 }
 
 // credentialFlags are shared by all commands that contact a server.

@@ -11,6 +11,8 @@ import (
 	"strings"
 	"time"
 
+	"golang.org/x/time/rate"
+
 	"github.com/quipudb/quipu/internal/network/tlsconfig"
 	"github.com/quipudb/quipu/internal/node"
 	"github.com/quipudb/quipu/internal/store"
@@ -114,13 +116,9 @@ func (f *postgresFlags) database() (*database, error) {
 			return nil, errors.New("use --postgres-url (QUIPU_POSTGRES_URL) or " +
 				"--postgres-url-file (QUIPU_POSTGRES_URL_FILE), not both")
 		}
-		var files credentialReader
-		cfg.URL = strings.TrimSpace(string(files.read(f.URLFile)))
-		if pathErr, ok := errors.AsType[*os.PathError](files.err); ok {
-			files.err = pathErr.Err // omit the path, which may be a connection string that was given to the wrong flag
-		}
-		if files.err != nil {
-			return nil, fmt.Errorf("--postgres-url-file: %w", files.err)
+		var err error
+		if cfg.URL, err = readSecret("--postgres-url-file", f.URLFile); err != nil {
+			return nil, err
 		}
 	}
 	if cfg.URL == "" {
@@ -147,22 +145,16 @@ func (f *postgresFlags) database() (*database, error) {
 func (f *cassandraFlags) database(logger *slog.Logger) (*database, error) {
 	cfg := cassandra.Config{
 		Hosts: f.Hosts, Keyspace: f.Keyspace, Replication: f.Replication, Consistency: cassandra.Consistency(f.Consistency),
-		Datacenter: f.Datacenter, User: f.User, Password: f.Password, Timeout: f.Timeout, Logger: logger,
+		Datacenter: f.Datacenter, User: f.User, Timeout: f.Timeout, Logger: logger,
 	}
 	if len(f.Hosts) == 0 {
 		return nil, errors.New("--cassandra-hosts (QUIPU_CASSANDRA_HOSTS) is missing; list one or more Cassandra nodes")
 	}
-	if f.PasswordFile != "" {
-		if f.Password != "" {
-			return nil, errors.New("use --cassandra-password or --cassandra-password-file, not both")
-		}
-		var files credentialReader
-		if cfg.Password = strings.TrimSpace(string(files.read(f.PasswordFile))); files.err != nil {
-			return nil, files.err
-		}
-	}
 	var err error
-	if cfg.TLS, err = f.tlsConfig(); err != nil {
+	if cfg.Password, err = f.password(logger); err != nil {
+		return nil, err
+	}
+	if cfg.TLS, err = f.tlsConfig(logger); err != nil {
 		return nil, err
 	}
 	return &database{
@@ -178,24 +170,57 @@ func (f *cassandraFlags) database(logger *slog.Logger) (*database, error) {
 	}, nil
 }
 
-// tlsConfig returns the client TLS configuration, or nil if TLS is disabled.
-func (f *cassandraFlags) tlsConfig() (*tls.Config, error) {
+// password returns the source of the current password.
+func (f *cassandraFlags) password(logger *slog.Logger) (func() string, error) {
+	switch {
+	case f.Password != "" && f.PasswordFile != "":
+		return nil, errors.New("use --cassandra-password or --cassandra-password-file, not both")
+	case f.User == "" && cmp.Or(f.Password, f.PasswordFile) != "":
+		return nil, errors.New("a password for Cassandra needs --cassandra-user (QUIPU_CASSANDRA_USER)")
+	case f.PasswordFile == "":
+		return func() string { return f.Password }, nil
+	}
+	return keepCurrent(logger, func() (string, error) { return readSecret("--cassandra-password-file", f.PasswordFile) })
+}
+
+// tlsConfig returns the source of the current TLS configuration, or nil if TLS is disabled.
+func (f *cassandraFlags) tlsConfig(logger *slog.Logger) (func() *tls.Config, error) {
 	if !f.TLS {
 		if cmp.Or(f.CA, f.Cert, f.Key) != "" {
 			return nil, errors.New("--cassandra-ca, --cassandra-cert and --cassandra-key need --cassandra-tls")
 		}
 		return nil, nil
 	}
-	var files credentialReader
-	ca, cert, key := files.read(f.CA), files.read(f.Cert), files.read(f.Key)
-	if files.err != nil {
-		return nil, files.err
-	}
-	cfg, err := tlsconfig.Client(ca, cert, key)
+	return keepCurrent(logger, func() (*tls.Config, error) {
+		var files credentialReader
+		ca, cert, key := files.read(f.CA), files.read(f.Cert), files.read(f.Key)
+		if files.err != nil {
+			return nil, files.err
+		}
+		cfg, err := tlsconfig.Client(ca, cert, key)
+		if err != nil {
+			return nil, fmt.Errorf("--cassandra-tls: %w", err)
+		}
+		return cfg, nil
+	})
+}
+
+// keepCurrent calls read, and returns a function that calls it again. If that fails, as while a certificate and its key
+// are being replaced, the function logs the error and returns the first result.
+func keepCurrent[T any](logger *slog.Logger, read func() (T, error)) (func() T, error) {
+	first, err := read()
 	if err != nil {
-		return nil, fmt.Errorf("--cassandra-tls: %w", err)
+		return nil, err
 	}
-	return cfg, nil
+	logs := rate.Sometimes{Interval: 10 * time.Second}
+	return func() T {
+		current, err := read()
+		if err != nil {
+			logs.Do(func() { logger.Warn("cannot read a credential; using the one from the start", "error", err) })
+			return first
+		}
+		return current
+	}, nil
 }
 
 func (f *bigtableFlags) database() (*database, error) {

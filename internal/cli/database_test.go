@@ -1,8 +1,10 @@
 package cli
 
 import (
+	"log/slog"
 	"os"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"testing"
 )
@@ -37,4 +39,52 @@ func TestAddressWithoutItsStore(t *testing.T) {
 	t.Setenv("QUIPU_POSTGRES_URL", "")
 	t.Setenv("QUIPU_CASSANDRA_HOSTS", "")
 	startNode(t)
+}
+
+func TestErrorsOmitMisplacedSecrets(t *testing.T) {
+	const token = "quipu_0123456789abcdef0123456789abcdef"
+	for _, secret := range []string{"postgres://quipu:hunter/2@db/quipu", "password=hunter", token} {
+		for _, args := range []string{
+			"", "store check ", "store check --store ", "serve --log-format json ", "get hits ", "get hits --server ",
+			"store check --store postgres --postgres-url host=db --postgres-schema ",
+			"store check --store cassandra --cassandra-hosts db --cassandra-ca ",
+			serveArgs + " --auth-file ", serveArgs + " --config ", "verify ",
+		} {
+			wantNoSecret(t, args+secret)
+		}
+	}
+	wantNoSecret(t, serveArgs+" --peer-secret-file hunter")
+	wantNoSecret(t, "store check --cassandra-password-file hunter")
+	t.Setenv("QUIPU_PEER_SECRET_FILE", "hunter")
+	wantNoSecret(t, serveArgs)
+}
+
+func wantNoSecret(t *testing.T, args string) {
+	t.Helper()
+	out, err := quipuCommand(t, args).CombinedOutput()
+	if err == nil || regexp.MustCompile("hunter|0123456789abcdef").Match(out) {
+		t.Errorf("quipu %s: got %v and %q, want an error without the secret", args, err, out)
+	}
+}
+
+func TestCassandraPassword(t *testing.T) {
+	expectExit(t, "store check --store cassandra --cassandra-hosts db --cassandra-password a", exitUsage,
+		"needs --cassandra-user")
+
+	flags := cassandraFlags{User: "quipu", PasswordFile: filepath.Join(t.TempDir(), "password")}
+	write := func(text string) {
+		if err := os.WriteFile(flags.PasswordFile, []byte(text), 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+	write("first\n")
+	password, err := flags.password(slog.New(slog.DiscardHandler))
+	if err != nil {
+		t.Fatal(err)
+	}
+	for text, want := range map[string]string{"second\n": "second", "": "first"} {
+		if write(text); password() != want {
+			t.Errorf("got %q for the file %q, want %q", password(), text, want)
+		}
+	}
 }

@@ -135,3 +135,16 @@ func (r *credentialReader) read(path string) []byte {
 	r.err = errors.Join(r.err, err)
 	return data
 }
+
+// readSecret returns the text of the file that a flag names. Its errors omit the path, which may be the secret itself.
+func readSecret(flag, path string) (string, error) {
+	var files credentialReader
+	text := strings.TrimSpace(string(files.read(path)))
+	if pathErr, ok := errors.AsType[*os.PathError](files.err); ok {
+		files.err = pathErr.Err
+	}
+	if files.err != nil {
+		return "", fmt.Errorf("%s: %w", flag, files.err)
+	}
+	return text, nil
+}

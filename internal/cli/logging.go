@@ -5,10 +5,13 @@ import (
 	"io"
 	"log/slog"
 	"os"
+	"regexp"
 	"strings"
 	"time"
 
 	"google.golang.org/grpc/grpclog"
+
+	"github.com/quipudb/quipu/internal/auth"
 )
 
 // newLogger returns a logger that writes to standard error in the format "text" or "json".
@@ -42,13 +45,13 @@ func captureLibraryLogs(logger *slog.Logger) {
 
 // printFatal reports the error that makes the process exit.
 func printFatal(format string, err error) {
-	printed := make(chan struct{})
+	message, printed := redactSecrets(err.Error()), make(chan struct{})
 	go func() {
 		defer close(printed)
 		if format == "json" {
-			slog.New(newLogHandler(os.Stderr, format, slog.LevelError)).Error("exiting", "error", err)
+			slog.New(newLogHandler(os.Stderr, format, slog.LevelError)).Error("exiting", "error", message)
 		} else {
-			fmt.Fprintln(os.Stderr, "quipu:", err)
+			fmt.Fprintln(os.Stderr, "quipu:", message)
 		}
 	}()
 	select {
@@ -71,4 +74,24 @@ func requestedLogFormat(args []string) string {
 		}
 	}
 	return format
+}
+
+// secretPatterns match a secret, with the text before it in the first group and the text after it in the second.
+var secretPatterns = []*regexp.Regexp{
+	// The password in a URL. If that was taken for a path, its slashes have been merged.
+	regexp.MustCompile(`(:/+[^\s:/@]*:)\S+(@)`),
+	// The password in the other form of a connection string.
+	regexp.MustCompile(`(?i)(password\s*=\s*)(?:'[^']*'|[^\s"]+)()`),
+	// A secret in place of the name of its file, as kong reports it for a flag and for a variable.
+	regexp.MustCompile(`(-(?:secret|password)-file: stat ).*(: )`),
+	regexp.MustCompile(`(_(?:SECRET|PASSWORD)_FILE=").*(")`),
+}
+
+// redactSecrets hides passwords and tokens in an error message, which may repeat an argument that was given in the
+// wrong place.
+func redactSecrets(message string) string {
+	for _, pattern := range secretPatterns {
+		message = pattern.ReplaceAllString(message, "${1}***${2}")
+	}
+	return auth.Redact(message)
 }

@@ -42,9 +42,12 @@ type Config struct {
 	// Consistency defaults to Quorum.
 	Consistency Consistency
 	// Datacenter is the datacenter whose servers receive the requests. LocalQuorum requires it.
-	Datacenter     string
-	User, Password string
-	TLS            *tls.Config // nil disables TLS
+	Datacenter string
+	User       string
+	// Password and TLS are called for each new connection, so that their files can be rotated. They must be safe for
+	// concurrent use. User requires Password. A nil TLS disables TLS.
+	Password func() string
+	TLS      func() *tls.Config
 	// Timeout limits the wait for one server's response. The default of 2.5 s is longer than Cassandra's
 	// default write timeout, and leaves time to try another server.
 	Timeout time.Duration
@@ -173,12 +176,28 @@ func (c Config) cluster() *gocql.ClusterConfig {
 	cluster.QueryObserver, cluster.BatchObserver = policy, policy
 
 	if c.User != "" {
-		cluster.Authenticator = gocql.PasswordAuthenticator{Username: c.User, Password: c.Password}
+		cluster.AuthProvider = func(*gocql.HostInfo) (gocql.Authenticator, error) {
+			return gocql.PasswordAuthenticator{Username: c.User, Password: c.Password()}, nil
+		}
 	}
 	if c.TLS != nil {
-		cluster.SslOpts = &gocql.SslOptions{Config: c.TLS, EnableHostVerification: !c.TLS.InsecureSkipVerify}
+		cluster.HostDialer = &tlsDialer{net.Dialer{Timeout: cluster.ConnectTimeout}, c.TLS}
 	}
 	return cluster
+}
+
+// tlsDialer is like gocql's own dialer, which would keep one TLS configuration forever.
+type tlsDialer struct {
+	net.Dialer
+	config func() *tls.Config
+}
+
+func (d *tlsDialer) DialHost(ctx context.Context, host *gocql.HostInfo) (*gocql.DialedHost, error) {
+	conn, err := d.DialContext(ctx, "tcp", host.ConnectAddressAndPort())
+	if err != nil {
+		return nil, err
+	}
+	return gocql.WrapTLS(ctx, conn, host.HostnameAndPort(), d.config())
 }
 
 // connect returns a Table without its layout. cfg must have its defaults.

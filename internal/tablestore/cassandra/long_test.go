@@ -4,13 +4,13 @@ package cassandra_test
 
 import (
 	"crypto/tls"
-	"crypto/x509"
 	"fmt"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -62,17 +62,19 @@ func TestServerLoss(t *testing.T) {
 	}
 }
 
+func fixed[T any](v T) func() T { return func() T { return v } }
+
 // TestSecured uses a server that requires TLS, passwords and permissions.
 func TestSecured(t *testing.T) {
 	ca := testcert.NewAuthority(t)
 	cert, key := ca.Issue(t)
 	keystore := filepath.Join(t.TempDir(), "keystore.pem")
 	must(t, os.WriteFile(keystore, slices.Concat(key, cert, ca.PEM), 0o600))
+	server := testserver.Start(t, "cassandra", 1, "KEYSTORE="+keystore)
 	superuser := cassandra.Config{
-		Hosts: testserver.Start(t, "cassandra", 1, "KEYSTORE="+keystore).Endpoints, Keyspace: "secured", Replication: "1",
-		User: "cassandra", Password: "cassandra", TLS: &tls.Config{RootCAs: x509.NewCertPool()}, Timeout: 30 * time.Second,
+		Hosts: server.Endpoints, Keyspace: "secured", Replication: "1",
+		User: "cassandra", Password: fixed("cassandra"), TLS: ca.ClientConfig, Timeout: 30 * time.Second,
 	}
-	superuser.TLS.RootCAs.AppendCertsFromPEM(ca.PEM)
 	poll.UntilNoError(t, "the server to create its superuser", func() error { return initialize(t, superuser) })
 
 	exec := admin(t, superuser)
@@ -83,7 +85,7 @@ func TestSecured(t *testing.T) {
 		"GRANT SELECT ON KEYSPACE $ks TO node", "GRANT MODIFY ON KEYSPACE $ks TO node",
 		strings.Replace(createKeyspace, "$ks", "owned", 1), "GRANT ALL PERMISSIONS ON KEYSPACE owned TO owner")
 	node := superuser
-	node.User, node.Password = "node", "secret"
+	node.User, node.Password = "node", fixed("secret")
 	must(t, initialize(t, node)) // there is nothing to create
 	must(t, tryOpen(t, node))
 	owner := node
@@ -95,10 +97,10 @@ func TestSecured(t *testing.T) {
 		openError, remedy string
 	}{
 		"no TLS":            {func(c *cassandra.Config) { c.TLS = nil }, "quipu store check", "TLS"},
-		"unknown authority": {func(c *cassandra.Config) { c.TLS = new(tls.Config) }, "unknown authority", "TLS"},
+		"unknown authority": {func(c *cassandra.Config) { c.TLS = fixed(new(tls.Config)) }, "unknown authority", "TLS"},
 		"no user":           {func(c *cassandra.Config) { c.User = "" }, "authentication required", "user and password"},
 		"wrong password": {func(c *cassandra.Config) {
-			c.Password = "wrong"
+			c.Password = fixed("wrong")
 		}, "password are incorrect", "user and password"},
 		"no permissions": {func(c *cassandra.Config) {
 			c.User = "guest"
@@ -114,6 +116,31 @@ func TestSecured(t *testing.T) {
 			t.Errorf("%s: Check found %s, want the remedy %q", name, found, test.remedy)
 		}
 	}
+
+	// An open table reconnects with a new password and a new CA.
+	var password atomic.Pointer[string]
+	var trusted atomic.Pointer[testcert.Authority]
+	password.Store(new("secret"))
+	trusted.Store(ca)
+	node.Password = func() string { return *password.Load() }
+	node.TLS = func() *tls.Config { return trusted.Load().ClientConfig() }
+	db, err := cassandra.Open(t.Context(), node)
+	must(t, err)
+	defer db.Close()
+	exec("ALTER ROLE node WITH PASSWORD = 'rotated'")
+	password.Store(new("rotated"))
+	ca = testcert.NewAuthority(t)
+	trusted.Store(ca)
+	cert, key = ca.Issue(t)
+	must(t, os.WriteFile(keystore, slices.Concat(key, cert, ca.PEM), 0o600))
+	superuser.TLS = node.TLS
+	server.Kill(t, 1)
+	server.Restart(t)
+	must(t, poll.Within(2*time.Minute, func() error {
+		_, err := db.ReadHead(t.Context(), 0)
+		return err
+	}))
+	exec = admin(t, superuser)
 
 	// Without a quorum for the roles, the server rejects the right password too.
 	exec("ALTER KEYSPACE system_auth WITH replication = {'class': 'SimpleStrategy', 'replication_factor': 3}")

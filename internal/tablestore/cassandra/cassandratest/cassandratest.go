@@ -63,9 +63,11 @@ func Session(t testing.TB, cfg cassandra.Config) *gocql.Session {
 	cluster := gocql.NewCluster(cfg.Hosts...)
 	cluster.Timeout, cluster.ConnectTimeout = timeout, timeout
 	cluster.Metadata.CacheMode = gocql.Disabled
-	cluster.Authenticator = gocql.PasswordAuthenticator{Username: cfg.User, Password: cfg.Password}
+	if cfg.User != "" {
+		cluster.Authenticator = gocql.PasswordAuthenticator{Username: cfg.User, Password: cfg.Password()}
+	}
 	if cfg.TLS != nil {
-		cluster.SslOpts = &gocql.SslOptions{Config: cfg.TLS, EnableHostVerification: true}
+		cluster.SslOpts = &gocql.SslOptions{Config: cfg.TLS(), EnableHostVerification: true}
 	}
 	session, err := cluster.CreateSession()
 	if err != nil {
