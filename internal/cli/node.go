@@ -11,6 +11,7 @@ import (
 	"net/url"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"text/tabwriter"
 	"time"
@@ -45,8 +46,38 @@ func (c *nodeListCmd) Run(ctx context.Context, cl *client.Client) error {
 	if err := writeNodeTable(os.Stdout, list.Nodes); err != nil {
 		return err
 	}
-	fmt.Printf("\n%sCluster ID: %s\n", describeLedgerVersion(list.LedgerStatus), list.Cluster)
+	fmt.Printf("\n%s%sCluster ID: %s\n",
+		describeDatabase(list.DatabaseStatus), describeLedgerVersion(list.LedgerStatus), list.Cluster)
 	return nil
+}
+
+// describeDatabase returns a line for each finding, and three lines about all stopped shards.
+func describeDatabase(status wire.DatabaseStatus) string {
+	var text strings.Builder
+	for _, f := range status.Findings {
+		fmt.Fprintf(&text, "Database: %s; %s\n", f.Problem, f.Remedy)
+	}
+	if len(status.StoppedShards) == 0 {
+		return text.String()
+	}
+	var shards []int
+	var nodes []string
+	earliest := status.StoppedShards[0].LastCommit // zero if any is unknown
+	for _, s := range status.StoppedShards {
+		shards, nodes = append(shards, s.Shard), append(nodes, s.Nodes...)
+		if s.LastCommit.Before(earliest) {
+			earliest = s.LastCommit
+		}
+	}
+	lastCommit := "unknown for some shards"
+	if !earliest.IsZero() {
+		lastCommit = earliest.UTC().Format(time.RFC3339)
+	}
+	slices.Sort(nodes)
+	fmt.Fprintf(&text, "Shards that are stopped because the database lost acknowledged writes: %s\n", formatRanges(shards))
+	fmt.Fprintf(&text, "Last surviving commit: %s\n", lastCommit)
+	fmt.Fprintf(&text, "Nodes that have found the loss: %s\n", strings.Join(slices.Compact(nodes), ", "))
+	return text.String()
 }
 
 // writeNodeTable prints one row per node. It shows the replication lag of Raft nodes, and the shards of

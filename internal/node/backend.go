@@ -45,6 +45,7 @@ type storeBackend interface {
 
 	// The remaining methods are those of httpapi.Cluster.
 	Nodes() []wire.Node
+	DatabaseStatus() wire.DatabaseStatus
 	RemoveNode(ctx context.Context, name string) error
 	TransferTo(ctx context.Context, name string) error
 	Clock() (wire.Clock, error)

@@ -36,6 +36,9 @@ type leaseManager struct {
 	// incarnation returns the node's current incarnation; see storeBackend.Incarnation.
 	incarnation func() (incarnation string, epoch uint64)
 	logger      *slog.Logger
+	// outlastsNewer makes the node wait for its lease instead of being superseded. On a table store, the newer
+	// incarnation may run on a copy of the database. Only its heartbeats show that it replaces this node.
+	outlastsNewer bool
 
 	stop         context.CancelFunc // nil before start
 	wg           sync.WaitGroup
@@ -58,7 +61,7 @@ func (n *Node) openLeases(cluster string) error {
 	}
 	n.leases = &leaseManager{
 		service: service, pollPeriod: n.cfg.Detection.PollPeriod(), node: n.cfg.NodeName, logger: n.logger,
-		lastHolders: make(map[string]string),
+		lastHolders: make(map[string]string), outlastsNewer: n.cfg.Database != nil,
 		incarnation: func() (string, uint64) { return n.store.Incarnation() },
 	}
 	return nil
@@ -89,12 +92,17 @@ func (m *leaseManager) close() {
 func (m *leaseManager) hold(ctx context.Context) {
 	for range background.Every(ctx, startPollPeriod) {
 		incarnation, epoch := m.incarnation()
-		if epoch != 0 && errors.Is(m.holdIncarnation(ctx, incarnation, epoch), lease.ErrSuperseded) {
-			m.superseded.Store(true)
-			m.logger.Error("a newer incarnation of this node holds the lease; reporting not ready",
-				"node", m.node, "incarnation", incarnation)
-			return
+		if epoch == 0 || !errors.Is(m.holdIncarnation(ctx, incarnation, epoch), lease.ErrSuperseded) {
+			continue
 		}
+		if m.outlastsNewer {
+			background.Sleep(ctx, incarnationPollPeriod)
+			continue
+		}
+		m.superseded.Store(true)
+		m.logger.Error("a newer incarnation of this node holds the lease; reporting not ready",
+			"node", m.node, "incarnation", incarnation)
+		return
 	}
 }
 

@@ -4,6 +4,7 @@ import (
 	"log/slog"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/quipudb/quipu/internal/lease"
@@ -89,4 +90,30 @@ func TestLeasesOfIncarnations(t *testing.T) {
 	check("second", false)
 	s.SetPartitioned(true)
 	check("first", false)
+}
+
+// TestLeaseOfNodeOnCopy lets a node on a copy of a table store's database take the lease of the original's node.
+func TestLeaseOfNodeOnCopy(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := leasetest.NewMemory()
+		m := &leaseManager{service: s, node: "a", logger: slog.New(slog.DiscardHandler), outlastsNewer: true,
+			pollPeriod: time.Second, lastHolders: make(map[string]string),
+			incarnation: func() (string, uint64) { return "original", 1 }}
+		m.start()
+		defer m.close()
+		time.Sleep(time.Minute)
+		drill, err := s.Acquire(t.Context(), lease.Holder{Node: "a", Incarnation: "copy"}, 2)
+		if err != nil {
+			t.Fatal(err)
+		}
+		time.Sleep(time.Minute)
+		if m.superseded.Load() || m.Ended("a", "original") {
+			t.Error("the original's node is superseded or dead")
+		}
+		drill.Release(t.Context())
+		time.Sleep(time.Minute)
+		if holders, _ := s.List(t.Context()); holders["a"] != "original" {
+			t.Errorf("got holders %v after the drill, want the original's node", holders)
+		}
+	})
 }

@@ -110,3 +110,6 @@ func warnIfShared(logger *slog.Logger, dir string) {
 		logger.Warn("data directory is writable by other users", "dir", dir, "mode", info.Mode().String())
 	}
 }
+
+// DatabaseStatus returns the zero value, because the embedded store has no database.
+func (r *raftBackend) DatabaseStatus() wire.DatabaseStatus { return wire.DatabaseStatus{} }

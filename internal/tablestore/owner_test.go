@@ -40,6 +40,7 @@ func TestJoin(t *testing.T) {
 		stop := a.load()
 		c.wantShares(a)
 		b := c.start("b")
+		b.waitUntilReady()
 		c.wantWithin(maxHandover, func() { b.wantCount(0, must(a.get(0))) })
 		time.Sleep(settleTime)
 		c.wantLatency(stop(), maxHandover)
@@ -174,6 +175,7 @@ func TestRestart(t *testing.T) {
 			_, oldEpoch := d.Incarnation()
 			d.kill()
 			d = c.start("d")
+			d.waitUntilReady()
 			c.wantWithin(maxHandover, func() { d.wantAdds(2 + i) })
 			if _, epoch := d.Incarnation(); epoch <= oldEpoch {
 				c.Errorf("epoch after a restart = %d, want more than %d", epoch, oldEpoch)
@@ -384,13 +386,26 @@ func TestUnclaimedHead(t *testing.T) {
 	})
 }
 
+// wantLastCommit checks the time in a stopped shard's status, and in its errors.
+func (n *node) wantLastCommit(shard int, want time.Time) {
+	n.cluster.Helper()
+	got := n.StoppedShards()[shard].LastCommit
+	if got.After(want) || want.Sub(got) > maxHandover {
+		n.cluster.Errorf("node %s reports the last surviving commit at %v, want just before %v", n.self.Node, got, want)
+	}
+	if _, err := n.get(shard); !strings.Contains(fmt.Sprint(err), got.Format(time.RFC3339)) {
+		n.cluster.Errorf("read through %s = %v, want the time %v", n.self.Node, err, got)
+	}
+}
+
 func TestLostWrites(t *testing.T) {
 	// The shard survives only a short outage.
 	for outage, code := range map[time.Duration]quipu.Code{0: quipu.CodeUnknown, 2 * time.Minute: quipu.CodeShardStopped} {
 		runCluster(t, func(c *cluster) {
 			a := c.start("a")
 			a.wantAdds(1)
-			old := must(c.db.Connect(nil).ReadHead(c.Context(), 0))
+			old, oldTime := must(c.db.Connect(nil).ReadHead(c.Context(), 0)), time.Now()
+			time.Sleep(time.Second)
 			a.wantAdds(2)
 			c.db.SetHead(0, old)
 			if outage > 0 {
@@ -402,6 +417,7 @@ func TestLostWrites(t *testing.T) {
 			a.wantAddFails(0, code)
 			c.wantNoTakeovers(func() { time.Sleep(20 * time.Second) })
 			a.wantAddFails(0, quipu.CodeShardStopped)
+			a.wantLastCommit(0, oldTime)
 			a.wantAdd(1, 3)
 			if !a.Stats().Shards[0].LostWrites {
 				c.Error("Stats does not report the lost writes")
@@ -542,7 +558,8 @@ func TestLostWritesBehindNewRecords(t *testing.T) {
 					shard = witness.owned()[0]
 				}
 				other.wantAdd(shard, 1)
-				old := must(c.db.Connect(nil).ReadHead(c.Context(), shard))
+				old, oldTime := must(c.db.Connect(nil).ReadHead(c.Context(), shard)), time.Now()
+				time.Sleep(time.Second)
 				other.wantAdd(shard, 2)
 				if !test.ownShard {
 					time.Sleep(2 * settleTime) // until the witness has read every head
@@ -566,6 +583,7 @@ func TestLostWritesBehindNewRecords(t *testing.T) {
 				for _, n := range []*node{other, witness} {
 					if test.rollBack {
 						n.wantAddFails(shard, quipu.CodeShardStopped)
+						n.wantLastCommit(shard, oldTime)
 					} else {
 						n.wantCount(shard, count)
 					}

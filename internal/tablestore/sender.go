@@ -179,7 +179,7 @@ func (s *sender) attempt(ctx context.Context, h *head, request []byte) ([]byte, 
 	for copies := 1; ; copies++ {
 		s.store.forwarded.Add(1)
 		go func() {
-			body, err := parseResponse(s.store.cfg.Transport.Call(ctx, h.owner, request))
+			body, err := s.store.callPeer(ctx, h.owner, request)
 			results <- result{body, err}
 		}()
 		select {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -312,6 +313,7 @@ func TestMaxNamesIsForwarded(t *testing.T) {
 // TestOverPeerTransport sends every kind of request over TCP, from a node that has just started.
 func TestOverPeerTransport(t *testing.T) {
 	db := tabletest.NewMemory(table.Layout{Shards: 1})
+	var stores []*Store
 	open := func(name string) *Store {
 		peers := must(peer.Listen(t.Context(), peer.Config{Listen: "127.0.0.1:0"}))
 		t.Cleanup(func() { peers.Close() })
@@ -320,6 +322,11 @@ func TestOverPeerTransport(t *testing.T) {
 			FailureTimeout: time.Hour, Deadline: time.Minute,
 		}))
 		t.Cleanup(func() { s.Close() })
+		// The nodes would write their next heartbeats only after 15 minutes.
+		stores = append(stores, s)
+		for _, s := range slices.Repeat(stores, 2) {
+			must(0, s.members.round(t.Context(), s.members.nextRow(s.status())))
+		}
 		return s
 	}
 	a := open("a")
@@ -358,6 +365,7 @@ func TestOverPeerTransport(t *testing.T) {
 
 	b.StepDown()
 	must(0, a.Close())
+	stores = stores[1:]
 	c := open("c")
 	poll.Until(t, "c to acquire the shard", func() bool { return c.Stats().Shards[0].Owned })
 	if r := b.submit(add); !r.Replayed || r.Value != quipu.Int(5) {

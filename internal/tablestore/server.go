@@ -147,7 +147,7 @@ var (
 	errDeclined         = fmt.Errorf("%w: this node does not accept the shard", shard.ErrNotApplied)
 )
 
-// handleRemote implements rpc.Handler.
+// handleRemote returns the response to a request from the process with the given ID.
 func (s *server) handleRemote(from uint64, request []byte) []byte {
 	if len(request) < requestHeaderBytes {
 		return errorResponse(errMalformedRequest)

@@ -96,7 +96,7 @@ func (s *Store) Stats() Stats {
 	stats := Stats{Forwarded: s.forwarded.Load(), ClockOffset: s.clock.offset(), Calls: s.table.stats()}
 	for _, o := range s.owners {
 		h := o.route.head.Load()
-		st := ShardStats{Owner: h.owner.Node, Epoch: h.epoch, LostWrites: o.lostWrites.Load()}
+		st := ShardStats{Owner: h.owner.Node, Epoch: h.epoch, LostWrites: o.hasLostWrites()}
 		if sh := o.running.Load(); sh != nil {
 			st.Owned, st.Stats = true, sh.Stats()
 		}

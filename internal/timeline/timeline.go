@@ -43,6 +43,18 @@ func (t Timeline) At(index uint64) (Span, bool) {
 	return Span{}, false
 }
 
+// SharedLength returns the length of a log without its last spans, as far as those are missing from other. If the log
+// has lost entries since it had the timeline other, that is the number of entries that survived.
+func (t Timeline) SharedLength(length uint64, other Timeline) uint64 {
+	for _, s := range slices.Backward(t) {
+		if slices.Contains(other, s) {
+			return length
+		}
+		length = s.Start
+	}
+	return 0
+}
+
 // A timeline is stored as these big-endian fields:
 //
 //	u16 number of spans, and for each span: u64 start, u64 writer

@@ -1,11 +1,34 @@
 package wire
 
+import "time"
+
 // Nodes is the response of GET /v1/nodes.
 type Nodes struct {
 	Cluster string `json:"cluster" doc:"Cluster ID."`
 	Leader  string `json:"leader" doc:"Name of the leader. Empty if this node does not know of a leader."`
 	Nodes   []Node `json:"nodes"`
 	LedgerStatus
+	DatabaseStatus
+}
+
+// DatabaseStatus lists the problems of a table store's database.
+type DatabaseStatus struct {
+	Findings      []Finding      `json:"databaseFindings,omitempty" doc:"With PostgreSQL, what this node's last check of the database has found."`
+	StoppedShards []StoppedShard `json:"stoppedShards,omitempty" doc:"The shards of which the database has lost acknowledged writes."`
+}
+
+// Finding is a setting or a state of the database that needs an operator.
+type Finding struct {
+	Kind    string `json:"kind" doc:"The label of the metric quipu_database_finding."`
+	Problem string `json:"problem"`
+	Remedy  string `json:"remedy"`
+}
+
+// StoppedShard is a shard that no node runs, because its counts may be too low.
+type StoppedShard struct {
+	Shard      int       `json:"shard"`
+	Nodes      []string  `json:"nodes" doc:"The nodes that have found the loss. The shard runs again once all have been restarted or removed."`
+	LastCommit time.Time `json:"lastCommit,omitzero" doc:"Time of the last commit before those that were lost. Absent if it is unknown."`
 }
 
 // LedgerStatus describes the cluster's ledger version, and an upgrade that has yet to raise it.

@@ -252,7 +252,8 @@ var codeTexts = map[Code]struct{ name, text string }{
 	},
 	CodeShardStopped: {
 		name: "shard-stopped",
-		text: "the tenant's shard is stopped because the database lost writes; nothing was applied",
+		text: "the tenant's shard is stopped because the database lost writes; nothing was applied; " +
+			"quipu node list shows the time of the last surviving commit",
 	},
 	CodeReadOnly: {
 		name: "read-only",

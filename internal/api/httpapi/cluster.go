@@ -21,6 +21,8 @@ import (
 type Cluster interface {
 	// Nodes returns the cluster's nodes, sorted by name.
 	Nodes() []wire.Node
+	// DatabaseStatus returns the known problems of a table store's database.
+	DatabaseStatus() wire.DatabaseStatus
 	// NodeCounters returns the node counters of a live or dead node, keyed by counter name. The map is
 	// empty if the node never existed.
 	NodeCounters(ctx context.Context, reader store.Reader, node string) (map[string]int64, error)
@@ -189,7 +191,10 @@ func (b *backupWriter) Write(p []byte) (int, error) {
 }
 
 func (a clusterAPI) handleListNodes(w http.ResponseWriter, r *http.Request) error {
-	response := wire.Nodes{Cluster: a.clusterID, Nodes: a.cluster.Nodes(), LedgerStatus: a.cluster.LedgerStatus()}
+	response := wire.Nodes{
+		Cluster: a.clusterID, Nodes: a.cluster.Nodes(),
+		LedgerStatus: a.cluster.LedgerStatus(), DatabaseStatus: a.cluster.DatabaseStatus(),
+	}
 	for _, n := range response.Nodes {
 		if n.Role == "leader" {
 			response.Leader = n.Name

@@ -141,6 +141,13 @@ func (fakeCluster) Nodes() []wire.Node {
 	}
 }
 
+func (fakeCluster) DatabaseStatus() wire.DatabaseStatus {
+	return wire.DatabaseStatus{
+		Findings:      []wire.Finding{{Kind: "fsync", Problem: "fsync is off", Remedy: "turn it on"}},
+		StoppedShards: []wire.StoppedShard{{Shard: 1, Nodes: []string{"n1"}, LastCommit: time.Unix(1, 0)}},
+	}
+}
+
 func (fakeCluster) NodeCounters(_ context.Context, _ store.Reader, node string) (map[string]int64, error) {
 	if node != "n1" {
 		return nil, nil

@@ -42,7 +42,7 @@ var codeTexts = map[quipu.Code]string{
 	quipu.CodeUnavailable: "TRYAGAIN this node cannot reach the database or the node that owns the tenant; " +
 		"the command was not applied",
 	quipu.CodeShardStopped: "TRYAGAIN the tenant's shard is stopped because the database lost writes; " +
-		"the command was not applied",
+		"the command was not applied; quipu node list shows the time of the last surviving commit",
 	quipu.CodeUpgradeUnfinished: "ERR the command needs a feature that is off until an operator runs " +
 		"quipu upgrade finish",
 	// The wrappers of redis-py and ioredis look for the name of the flag, and then reconnect.

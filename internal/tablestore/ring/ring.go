@@ -93,14 +93,20 @@ func ReadCheckpoint(ctx context.Context, heads table.Heads, shard int) (Checkpoi
 
 // ReadLast returns the last record of a shard without taking it over, or nil if there has never been one. That record
 // is in its slots even if it has been flushed.
-func ReadLast(ctx context.Context, heads table.Heads, shard int) (last []byte, err error) {
+func ReadLast(ctx context.Context, heads table.Heads, shard int) ([]byte, error) {
 	s, err := readState(ctx, heads, shard)
 	if err != nil {
 		return nil, err
 	}
+	return ReadBefore(ctx, heads, shard, s.end)
+}
+
+// ReadBefore returns the record that ends at an offset, or nil if that is 0. If its slots have been reused, the error
+// matches ErrBadRecord.
+func ReadBefore(ctx context.Context, heads table.Heads, shard int, end uint64) (last []byte, err error) {
 	// Only the first slot of a record has a header, so try each length.
-	for slots := uint64(1); slots <= min(s.end, table.MaxUpdateSlots); slots++ {
-		r := Ring{heads: heads, shard: shard, state: state{checkpoint: Checkpoint{Offset: s.end - slots}, end: s.end}}
+	for slots := uint64(1); slots <= min(end, table.MaxUpdateSlots); slots++ {
+		r := Ring{heads: heads, shard: shard, state: state{checkpoint: Checkpoint{Offset: end - slots}, end: end}}
 		err = r.Replay(ctx, func(record []byte, _ uint64) error {
 			last = record
 			return nil

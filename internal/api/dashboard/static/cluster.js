@@ -87,18 +87,21 @@ async function readCounters(name, signal) {
   }
 }
 
-function showHealth({leader, nodes, upgrade}, status) {
+function showHealth({leader, nodes, upgrade, databaseFindings = [], stoppedShards = []}, status) {
   const raft = status.store === 'raft';
   const problems = [
     raft && !leader && 'The cluster has no leader.',
+    stoppedShards.length && describeStopped(stoppedShards),
     ...nodes.map(node => node.state === 'dead' && `Node ${node.name} is down.`),
     ...nodes.map(node => ['corrupt', 'degraded'].includes(node.condition) && `Node ${node.name} is ${node.condition}.`),
     ...nodes.map(node => node.state === 'alive' && node.readOnly && `Node ${node.name} is read-only.`),
     ...nodes.map(node => node.state === 'unknown' && `Node ${node.name} has not responded yet.`),
     !status.ready && `Node ${status.node} is not ready: ${status.reason}.`,
     status.warning && `Clock warning: ${status.warning}.`,
+    ...databaseFindings.map(({problem, remedy}) => `Database: ${problem}; ${remedy}.`),
   ].filter(Boolean);
   const [text, className] =
+    stoppedShards.length ? ['Writes lost', 'bad'] :
     (raft && !leader) || !status.ready ? ['Unavailable', 'bad'] :
     problems.length ? ['Degraded', 'warning'] : ['Healthy', 'good'];
   setText($('health'), text);
@@ -107,6 +110,14 @@ function showHealth({leader, nodes, upgrade}, status) {
   setText($('health-detail'), printable(problems.join(' ') || summary.join(' · ')));
   setText($('upgrade'), UPGRADES[upgrade] ?? '');
   setText($('store-column'), raft ? 'Lag (entries)' : 'Shards');
+}
+
+function describeStopped(shards) {
+  const times = shards.map(({lastCommit}) => Date.parse(lastCommit));
+  const earliest = Math.min(...times); // NaN if any is unknown
+  const time = earliest ? new Date(earliest).toISOString().replace(/\.\d+/, '') : 'unknown for some shards';
+  return `Shards that are stopped because the database lost acknowledged writes: ${shards.map(({shard}) => shard).join(', ')}. ` +
+    `Last surviving commit: ${time}.`;
 }
 
 function showTotals(nodes, rates) {

@@ -52,6 +52,19 @@ func NewMemory(layout table.Layout) *Memory {
 	return m
 }
 
+// Clone returns an independent copy of the database.
+func (m *Memory) Clone() *Memory {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	c := NewMemory(m.layout)
+	c.Clock, c.heads = m.Clock, slices.Clone(m.heads)
+	c.blobs, c.deleted, c.heartbeats = maps.Clone(m.blobs), maps.Clone(m.deleted), maps.Clone(m.heartbeats)
+	for i, ring := range m.rings {
+		c.rings[i] = maps.Clone(ring)
+	}
+	return c
+}
+
 // Call describes a call of a method of table.Table.
 type Call struct {
 	Method string // such as "Update" or "PutBlob"
