@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Installs the dependencies of the integration tests on Debian 12. System packages require root.
 # etcd, ZooKeeper, Cassandra, Helm, oasdiff, rclone, Redis clients and packages, Schemathesis, the OpenTelemetry
-# Collector and SDKs, FastAPI and the Redis source go into the user's cache directory.
+# Collector and SDKs, FastAPI, Patroni and the Redis source go into the user's cache directory.
 set -euo pipefail
 cache=${XDG_CACHE_HOME:-$HOME/.cache}/quipu-test
 redis=7.0.15
@@ -103,6 +103,8 @@ requirements=$telemetry/otel/frameworks/requirements.txt
 install_python "$(pinned otel-frameworks "$requirements")" --no-deps --requirement "$requirements"
 requirements=$(dirname "$0")/../clients/python/requirements-dev.txt
 install_python "$(pinned library-python "$requirements")" --no-deps --requirement "$requirements"
+requirements=$(dirname "$0")/../e2e/databases/testdata/patroni/requirements.txt
+install_python "$(pinned patroni "$requirements")" --no-deps --requirement "$requirements"
 
 # install_javascript NAME DIR installs the packages that DIR/package-lock.json pins.
 install_javascript() {

@@ -949,6 +949,29 @@ tests:
     alert_rule_test:
       - {alertname: QuipuShardLostWrites, eval_time: 30m, exp_alerts: []}
 
+  - name: QuipuDatabaseProblem fires
+    interval: 1m
+    input_series:
+      - series: 'quipu_database_finding{job="quipu",instance="a",kind="old_snapshot"}'
+        values: 0x20 1x20
+      - series: 'quipu_database_finding{job="quipu",instance="b",kind="old_snapshot"}'
+        values: 0x20 1x20
+    alert_rule_test:
+      - alertname: QuipuDatabaseProblem
+        eval_time: 30m
+        exp_alerts:
+          - exp_labels: {job: quipu, severity: warning, kind: old_snapshot}
+            exp_annotations:
+              summary: The check of the database reports old_snapshot.
+              runbook_url: https://github.com/quipudb/quipu/blob/main/docs/guides/recovery.md#the-database-has-a-problem
+  - name: QuipuDatabaseProblem is quiet
+    interval: 1m
+    input_series:
+      - series: 'quipu_database_finding{job="quipu",instance="a",kind="missing_standby"}'
+        values: 0x27 1x12
+    alert_rule_test:
+      - {alertname: QuipuDatabaseProblem, eval_time: 30m, exp_alerts: []}
+
   - name: QuipuFlushBacklog fires
     interval: 1m
     input_series:

@@ -22,6 +22,7 @@ import (
 
 	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/e2e"
+	"github.com/quipudb/quipu/internal/tablestore/postgres/postgrestest"
 	"github.com/quipudb/quipu/internal/testutil/repo"
 )
 
@@ -30,6 +31,7 @@ func TestDashboard(t *testing.T) {
 	for name, test := range map[string]func(*testing.T){
 		"raft cluster":    testDashboardRaft,
 		"table store":     testDashboardTableStore,
+		"database":        testDashboardDatabase,
 		"upgrade":         testDashboardUpgrade,
 		"counters":        testDashboardCounters,
 		"prometheus":      testDashboardPrometheusServices,
@@ -107,6 +109,24 @@ func testDashboardTableStore(t *testing.T) {
 		b := checkClusterView(t, &db.StartCluster(t, 3, 4).Cluster, "(Bigtable|Cassandra|PostgreSQL)", "Shards", "0")
 		b.wait(`rows('#nodes').reduce((sum, row) => sum + number(row[4]), 0)`, "4")
 	})
+}
+
+func testDashboardDatabase(t *testing.T) {
+	pg := postgrestest.Shared(t)
+	cfg := pg.Config()
+	cfg.URL += "&pool_max_conns=3"
+	n := e2e.PostgresAt(cfg).StartCluster(t, 1, 1).Nodes[0]
+	b := openTab(t, "http://"+n.HTTPAddr, "#cluster", "status of 50[34]|net::ERR_")
+	b.wait(`[text('#health'), text('#health-detail').startsWith('Database: Quipu ignores pool_max_conns')]`,
+		`["Degraded",true]`)
+
+	search := "set search_path = " + cfg.Schema
+	pg.Exec(t, 1, search, "create table saved as select * from heads")
+	n.AddEventually("hits", "lost")
+	pg.Exec(t, 1, search, "update heads set (version, state) = (select version, state from saved)")
+	b.wait(`[text('#health'), /writes: 0\. Last surviving commit: \d{4}-.*Z\./.test(text('#health-detail'))]`,
+		`["Writes lost",true]`)
+	b.checkLayouts("lost writes")
 }
 
 func testDashboardUpgrade(t *testing.T) {

@@ -313,6 +313,14 @@ groups:
           summary: "{{ $labels.instance }} found that the database lost writes of shard {{ $labels.shard }}."
           runbook_url: https://github.com/quipudb/quipu/blob/main/docs/guides/recovery.md#the-database-lost-writes
 
+      - alert: QuipuDatabaseProblem
+        expr: max without (instance) (quipu_database_finding) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The check of the database reports {{ $labels.kind }}."
+          runbook_url: https://github.com/quipudb/quipu/blob/main/docs/guides/recovery.md#the-database-has-a-problem
+
       # An idle shard keeps a few unflushed values for hours, because clock ticks alone cause no flush.
       - alert: QuipuFlushBacklog
         expr: |
