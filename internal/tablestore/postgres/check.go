@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"regexp"
 	"slices"
+	"strconv"
 	"strings"
 
 	"github.com/jackc/pgx/v5/pgconn"
@@ -150,11 +151,32 @@ func (r replication) isSynchronous(name string) bool {
 	})
 }
 
+// standbyCount matches the number in synchronous_standby_names.
+var standbyCount = regexp.MustCompile(`(\d+)\s*\(`)
+
+// missing returns how many more synchronous standbys a commit needs than are connected.
+func (r replication) missing() int {
+	if r.setting == "" {
+		return 0
+	}
+	needed := 1
+	if match := standbyCount.FindStringSubmatch(r.setting); match != nil {
+		needed, _ = strconv.Atoi(match[1])
+	}
+	for _, name := range r.senders {
+		if r.isSynchronous(name) {
+			needed--
+		}
+	}
+	return needed
+}
+
 func (in *inspection) checkReplication(r replication) {
 	switch {
-	case r.setting != "" && !slices.ContainsFunc(r.senders, r.isSynchronous):
-		in.report(kindMissingStandby, "no synchronous standby is connected, so every commit waits for one",
-			"start the standby, and check that synchronous_standby_names has its application_name")
+	case r.missing() > 0:
+		in.report(kindMissingStandby, "a synchronous standby is missing, so every commit waits",
+			fmt.Sprintf("start the standby, or correct synchronous_standby_names, which is %q; the connected names are %q",
+				r.setting, r.senders))
 	case len(r.standbys) > 0 && !slices.ContainsFunc(r.standbys, r.isSynchronous):
 		problem := fmt.Sprintf("no standby is synchronous, so a failover to %s loses acknowledged counts",
 			strings.Join(r.standbys, " or "))
@@ -178,8 +200,11 @@ const maxDeadRows = 5000
 
 // selectOldestSnapshot prefers the holder of a transaction ID, because that is also the xmin of all later sessions.
 const selectOldestSnapshot = `with session as (
-	select format('the transaction with PID %s (role %s, application %L)', pid, usename, application_name) as name,
-		datname, backend_xid, backend_xmin
+	select datname, backend_xid, backend_xmin,
+		case when pid in (select pid from pg_stat_replication)
+			then format('a transaction on the standby %L', application_name)
+			else format('the transaction with PID %s (role %s, application %L)', pid, usename, application_name)
+		end as name
 	from pg_stat_activity where pid not in (select pid from pg_stat_progress_vacuum)
 )
 select name from (
@@ -199,7 +224,7 @@ func (in *inspection) checkSnapshots(ctx context.Context, p *pool) error {
 	})
 	if err == nil && rows > 0 {
 		in.report(kindOldSnapshot, holder+" keeps vacuum from removing old rows, so the tables keep growing",
-			"let it finish, or end it if it was forgotten")
+			"if it was forgotten, end it with pg_terminate_backend, ROLLBACK PREPARED or pg_drop_replication_slot")
 	}
 	return err
 }

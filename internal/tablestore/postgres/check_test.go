@@ -67,13 +67,18 @@ func TestCheck(t *testing.T) {
 	c.set("synchronous_standby_names = '*'")
 	c.want("any standby", "WAL archiver")
 	c.set("synchronous_standby_names = 'misspelled'")
-	c.want("a wrong name", "no synchronous standby is connected")
+	c.want("a wrong name", "a synchronous standby is missing")
 
 	c.set("synchronous_standby_names = 'ANY 2 (quipu, other)'")
-	timeout := c.cfg.Timeout
+	c.want("too few standbys", "a synchronous standby is missing")
+
+	c.set("synchronous_standby_names = 'quipu'")
+	locker, timeout := c.server.Connect(t, 1), c.cfg.Timeout
+	must(t, errorOf(locker.Exec(t.Context(), "begin; lock "+c.cfg.Schema+".heads in share mode")))
 	c.cfg.Timeout /= 6
-	c.want("too few standbys", "a test write failed")
+	c.want("a locked table", "a test write failed")
 	c.cfg.Timeout = timeout
+	must(t, locker.Close(t.Context()))
 
 	c.set("synchronous_standby_names = ''", "fsync = off", "full_page_writes = off", "autovacuum = off")
 	c.want("unsafe settings", "fsync", "full_page_writes", "autovacuum", "a failover to quipu loses")
@@ -84,7 +89,7 @@ func TestCheck(t *testing.T) {
 	c.exec("grant select on pg_prepared_xacts to public")
 
 	c.server.Crash(t, 2)
-	c.want("a standby that is down", "no synchronous standby is connected")
+	c.want("a standby that is down", "a synchronous standby is missing")
 	c.server.Crash(t, 1)
 	c.want("a server that is down", "connection refused")
 }

@@ -86,8 +86,8 @@ where not has_table_privilege(quote_ident($1) || '.' || name, privilege) limit 1
 // checkSchema returns the layout, if a node can use the schema.
 func checkSchema(ctx context.Context, p *pool) (table.Layout, error) {
 	name := p.cfg.Schema
-	grant := fmt.Sprintf("run GRANT USAGE ON SCHEMA %s TO ROLE, and "+
-		"GRANT SELECT, INSERT, UPDATE, DELETE ON ALL TABLES IN SCHEMA %[1]s TO ROLE", name)
+	grant := fmt.Sprintf("grant Quipu's role USAGE ON SCHEMA %s, and "+
+		"SELECT, INSERT, UPDATE, DELETE ON ALL TABLES IN SCHEMA %[1]s", name)
 	var stored storedLayout
 	rows, err := p.run(ctx, statement{sql: selectLayout, args: []any{name}, scan: stored.columns()})
 	switch {

@@ -48,7 +48,7 @@ func TestPrivileges(t *testing.T) {
 		postgrestest.Open(t, owner, table.Layout{})
 
 		node, role := asNewRole(t, s, owner)
-		tabletest.WantError(t, "Open without privileges", openError(t, node), "GRANT USAGE ON SCHEMA")
+		tabletest.WantError(t, "Open without privileges", openError(t, node), "role USAGE ON SCHEMA")
 		tables := " on all tables in schema " + node.Schema + " to " + role
 		s.Exec(t, 1, "grant usage on schema "+node.Schema+" to "+role, "grant select, insert, update"+tables)
 		tabletest.WantError(t, "Open without DELETE", openError(t, node), "lacks the privilege DELETE")
