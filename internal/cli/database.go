@@ -131,7 +131,7 @@ func (f *postgresFlags) database() (*database, error) {
 	}
 	return &database{
 		Database: node.Database{
-			Kind: "PostgreSQL", Location: "postgres/" + location, Durability: "committed synchronously",
+			Kind: "PostgreSQL", Location: "postgres/" + location, Durability: "with synchronous_commit",
 			Open: func(ctx context.Context) (table.Table, error) { return postgres.Open(ctx, cfg) },
 		},
 		init: func(ctx context.Context, l table.Layout, acceptCopy bool) error {
@@ -149,6 +149,9 @@ func (f *cassandraFlags) database(logger *slog.Logger) (*database, error) {
 	}
 	if len(f.Hosts) == 0 {
 		return nil, errors.New("--cassandra-hosts (QUIPU_CASSANDRA_HOSTS) is missing; list one or more Cassandra nodes")
+	}
+	if strings.Contains(strings.Join(f.Hosts, ""), "@") { // the driver would log it
+		return nil, errors.New("--cassandra-hosts must not contain @; use --cassandra-user and --cassandra-password-file")
 	}
 	var err error
 	if cfg.Password, err = f.password(logger); err != nil {

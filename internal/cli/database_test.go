@@ -55,8 +55,21 @@ func TestErrorsOmitMisplacedSecrets(t *testing.T) {
 	}
 	wantNoSecret(t, serveArgs+" --peer-secret-file hunter")
 	wantNoSecret(t, "store check --cassandra-password-file hunter")
-	t.Setenv("QUIPU_PEER_SECRET_FILE", "hunter")
-	wantNoSecret(t, serveArgs)
+	wantNoSecret(t, serveArgs+" --peer-secret -hunter")
+	wantNoSecret(t, "store check --store cassandra --cassandra-hosts cassandra://quipu:hunter@db")
+	wantNoSecret(t, "store check --store postgres://me@server:hunter@db/quipu")
+	wantNoSecret(t, "store check quipu:hunter@db/quipu")
+	wantNoSecret(t, `store check password="hunter"`)
+	for _, variable := range [][2]string{
+		{"QUIPU_PEER_SECRET_FILE", "hunter"},
+		{"QUIPU_PEER_SECRET_FILE", "hunter\n"},
+		{"QUIPU_PEER_KEY", "-----BEGIN PRIVATE KEY-----\nhunter\n-----END PRIVATE KEY-----\n"},
+	} {
+		t.Run(variable[0], func(t *testing.T) {
+			t.Setenv(variable[0], variable[1])
+			wantNoSecret(t, serveArgs)
+		})
+	}
 }
 
 func wantNoSecret(t *testing.T, args string) {

@@ -79,12 +79,18 @@ func requestedLogFormat(args []string) string {
 // secretPatterns match a secret, with the text before it in the first group and the text after it in the second.
 var secretPatterns = []*regexp.Regexp{
 	// The password in a URL. If that was taken for a path, its slashes have been merged.
-	regexp.MustCompile(`(:/+[^\s:/@]*:)\S+(@)`),
+	regexp.MustCompile(`(:/+[^\s:/]*:)\S+(@)`),
 	// The password in the other form of a connection string.
 	regexp.MustCompile(`(?i)(password\s*=\s*)(?:'[^']*'|[^\s"]+)()`),
 	// A secret in place of the name of its file, as kong reports it for a flag and for a variable.
-	regexp.MustCompile(`(-(?:secret|password)-file: stat ).*(: )`),
+	regexp.MustCompile(`(?s)(-(?:secret|password)-file: stat ).*(: )`),
 	regexp.MustCompile(`(_(?:SECRET|PASSWORD)_FILE=").*(")`),
+	// A key in place of the name of its file.
+	regexp.MustCompile(`(?s)(-----BEGIN ).*(-----END )`),
+	// A secret that kong takes for a flag, because it begins with a hyphen.
+	regexp.MustCompile(`(?s)(-(?:secret|password): expected string value but got ).*()`),
+	// A stray argument that may be any form of a connection string.
+	regexp.MustCompile(`(?s)(unexpected argument ).*[@=].*()`),
 }
 
 // redactSecrets hides passwords and tokens in an error message, which may repeat an argument that was given in the
