@@ -16,6 +16,7 @@ import (
 
 	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/api/httpconn"
+	"github.com/quipudb/quipu/internal/auth"
 	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/metering"
 	"github.com/quipudb/quipu/internal/metering/usage"
@@ -146,9 +147,12 @@ func (a usageAPI) handlePostEvents(w http.ResponseWriter, r *http.Request) error
 			return err
 		}
 	}
+	if err := authorize(r.Context(), auth.TenantWrite, op.Tenant); err != nil { // a small request bypasses a.backend
+		return err
+	}
 	ctx, cancel := context.WithTimeout(r.Context(), a.deadline)
 	defer cancel()
-	statuses, err := a.recorder.Record(ctx, op.Tenant, events)
+	statuses, err := a.events.Record(ctx, op.Tenant, events)
 	if err != nil {
 		return err
 	}

@@ -103,10 +103,11 @@ const tenantPath = "/v1/tenants/{tenant}"
 func (s *Server) routeTable() []route {
 	cfg, e := &s.cfg, s.executor
 	recorder := usage.NewRecorder(e.backend, &cfg.Metering)
+	sharer := usage.NewSharer(recorder, cfg.Backend)
 	table := slices.Concat(
 		nameAPI{executor: e, allowFlush: cfg.AllowFlush}.routes(),
 		batchAPI{executor: e}.routes(),
-		usageAPI{executor: e, metering: &cfg.Metering, recorder: recorder, rejected: s.rejected}.routes(),
+		usageAPI{executor: e, metering: &cfg.Metering, events: sharer, rejected: s.rejected}.routes(),
 		quotaAPI{executor: e, quotas: quota.NewService(e.backend, &cfg.Metering, recorder), rejected: s.rejected}.routes(),
 		scrapeAPI{executor: e, markers: cfg.Backend}.routes(),
 		otlpAPI{receiver: s.otlp, limits: cfg.Limits, gate: e.gate}.routes(),

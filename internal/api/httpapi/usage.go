@@ -22,7 +22,7 @@ import (
 type usageAPI struct {
 	*executor
 	metering *metering.Config
-	recorder *usage.Recorder
+	events   *usage.Sharer
 	rejected *rejectedEvents
 }
 

@@ -30,7 +30,11 @@ func NewRecorder(b metering.Backend, cfg *metering.Config) *Recorder {
 // An error has the outcome "unknown" if some of the events may have been accepted. Repeating the call is always safe.
 // A repeated call skips the accepted events, so a batch can take several calls if ctx is too short for it.
 func (rec *Recorder) Record(ctx context.Context, tenant string, events []Event) ([]Status, error) {
-	r := rec.newRequest(tenant, events)
+	return rec.newRequest(tenant, events).finish(ctx)
+}
+
+// finish decides the remaining events, and returns the results of Record.
+func (r *request) finish(ctx context.Context) ([]Status, error) {
 	if err := r.run(ctx); err != nil {
 		if slices.Contains(r.statuses, Accepted) {
 			const message = "some of the events were accepted, and it is safe to send all of them again; the next part failed"
@@ -68,9 +72,9 @@ type view struct {
 	cachedUntil int64
 }
 
-// run decides all events.
+// run decides the events that have no status yet.
 func (r *request) run(ctx context.Context) error {
-	all := r.allEvents()
+	all := r.undecidedOf(r.allEvents())
 	if r.loadFromCache() {
 		if err := r.commitAll(ctx, all); !errors.Is(err, errOutdated) {
 			return err
