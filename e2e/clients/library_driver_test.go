@@ -85,10 +85,9 @@ type driverReply struct {
 
 // library is a client library with its driver.
 type library struct {
-	name           string
-	call           func(driverRequest) driverReply // safe for concurrent use
-	sharesRequests bool
-	refusesDots    bool // cannot put the names "." and ".." in a URL
+	name        string
+	call        func(driverRequest) driverReply // safe for concurrent use
+	refusesDots bool                            // cannot put the names "." and ".." in a URL
 }
 
 // startLibraries starts all drivers. They trust the certificate of secured.
@@ -106,9 +105,9 @@ func startLibraries(t *testing.T, secured *e2e.SecuredNode) []*library {
 		clients: make(map[driverConfig]*quipuclient.Client),
 	}
 	return []*library{
-		{name: "go", call: inProcess.call, sharesRequests: true},
+		{name: "go", call: inProcess.call},
 		{name: "python", call: startDriver(t, python("sync")).call},
-		{name: "typescript", call: startDriver(t, node).call, sharesRequests: true, refusesDots: true},
+		{name: "typescript", call: startDriver(t, node).call, refusesDots: true},
 		{name: "python-async", call: startDriver(t, python("async")).call},
 	}
 }

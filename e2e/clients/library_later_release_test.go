@@ -139,7 +139,7 @@ func (s *libraryScenarios) newErrorInSharedRequest(c caller) {
 			calls.Wait()
 			proxy.mu.Lock()
 			defer proxy.mu.Unlock()
-			return c.t.Failed() || !c.library.sharesRequests || shared
+			return c.t.Failed() || shared
 		})
 		c.expectCount(method, "hits", total)
 	})

@@ -71,6 +71,8 @@ func TestLibraryScenarios(t *testing.T) {
 	s.run(t, "invoice", s.invoice)
 	s.run(t, "quota corrections", s.quotaCorrections)
 	s.run(t, "backlog", s.backlog)
+	s.run(t, "refused writes", s.refusedWrites)
+	s.run(t, "unfinished upgrade", s.unfinishedUpgrade)
 	s.runWrites(t, "overload", s.overload)
 	s.runWrites(t, "supplied IDs", s.suppliedIDs)
 	s.runWrites(t, "token and TLS", s.tokenAndTLS)
@@ -85,6 +87,7 @@ func TestLibraryScenarios(t *testing.T) {
 	s.run(t, "rejections", s.rejections)
 	s.run(t, "bad call", s.badCall)
 	s.run(t, "listings", s.listings)
+	t.Run("crowd", s.crowd)
 	t.Run("kills", func(t *testing.T) {
 		s.outage(t, (*e2e.Server).Kill, func(n *e2e.Server) { n.StartAsync() })
 	})
@@ -440,7 +443,7 @@ func (s *libraryScenarios) badCall(c caller) {
 				total++
 			}
 			calls.Wait()
-			return c.t.Failed() || !c.library.sharesRequests || proxy.saw(isMixed)
+			return c.t.Failed() || proxy.saw(isMixed)
 		})
 		c.expectCount(method, "hits", total)
 	})

@@ -23,7 +23,8 @@ var newScenarios = []string{"settlement_with_a_plan", "previous_period"}
 
 // slowScenarios spend their time waiting for timeouts, and send no request that the other scenarios do not send.
 var slowScenarios = []string{
-	"cancellations", "hung_address", "impatient_caller", "forgotten_connections", "backlog", "kills", "pauses",
+	"cancellations", "hung_address", "impatient_caller", "forgotten_connections", "backlog", "refused_writes", "crowd",
+	"kills", "pauses",
 }
 
 // testLibraries runs one build's own scenarios for its Go, Python and TypeScript libraries against another's server.

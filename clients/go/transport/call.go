@@ -164,7 +164,7 @@ type attemptFunc func(ctx context.Context, server *server, pending []*Entry) rep
 
 // call sets the Err of each entry, with the outcome of all attempts together.
 func (t *Transport) call(ctx context.Context, r *Request, entries []*Entry, attempt attemptFunc) {
-	gate := t.gates.join(gateKey{tenant: r.Tenant, stale: r.MaxAge != nil})
+	gate := t.gates.join(gateKey{tenant: r.Tenant, writes: hasWrite(entries), stale: r.MaxAge != nil})
 	defer gate.quit()
 	interruption := t.retry(ctx, gate, slices.Clone(entries), attempt)
 	for _, e := range entries {
@@ -272,15 +272,18 @@ func expired(ctx context.Context, deadline time.Time) error {
 // firstAttemptTimeout leaves a write half of its time for another server. Otherwise one hung server
 // would make the outcome unknown.
 func (t *Transport) firstAttemptTimeout(ctx context.Context, deadline time.Time, entries []*Entry) time.Duration {
-	writes := slices.ContainsFunc(entries, func(e *Entry) bool { return e.IsWrite })
 	atMostOnce := slices.ContainsFunc(entries, func(e *Entry) bool { return e.AtMostOnce })
-	if len(t.servers) == 1 || !writes || atMostOnce {
+	if len(t.servers) == 1 || !hasWrite(entries) || atMostOnce {
 		return t.config.AttemptTimeout
 	}
 	if callerDeadline, ok := ctx.Deadline(); ok && callerDeadline.Before(deadline) {
 		deadline = callerDeadline
 	}
 	return min(t.config.AttemptTimeout, time.Until(deadline)/2)
+}
+
+func hasWrite(entries []*Entry) bool {
+	return slices.ContainsFunc(entries, func(e *Entry) bool { return e.IsWrite })
 }
 
 // handleFailure keeps later attempts, of any call, from failing in the same way as r. It reports

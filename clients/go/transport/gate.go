@@ -9,7 +9,7 @@ import (
 
 // If each call retried by itself, the calls that pile up during an outage would become a load that outlasts
 // it (Bronson et al., "Metastable Failures in Distributed Systems", HotOS 2021). Each attempt therefore waits
-// for a turn at its tenant's gate. docs/guides/writing-a-client.md gives the rule, which all libraries share.
+// for a turn at a gate of its tenant. docs/guides/writing-a-client.md gives the rule, which all libraries share.
 
 const (
 	// maxAttemptsInFlight fills ten shared requests.
@@ -26,9 +26,11 @@ type gates struct {
 	open map[gateKey]*gate
 }
 
+// gateKey separates the calls that can fail for different reasons. A node that is read-only or has a full disk still
+// serves reads, and one without a leader still serves stale reads.
 type gateKey struct {
-	tenant string
-	stale  bool // stale reads work while other calls fail, so they must not wait behind those
+	tenant        string
+	writes, stale bool
 }
 
 type gate struct {

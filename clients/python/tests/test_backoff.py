@@ -11,7 +11,7 @@ import pytest
 
 from quipu_client import AsyncClient, QuipuError, UnavailableError
 from quipu_client._aiohttp import AsyncioTransport
-from quipu_client._gate import MAX_CLIENT_ATTEMPTS, MAX_TENANT_ATTEMPTS, Gate
+from quipu_client._gate import MAX_CLIENT_ATTEMPTS, MAX_TENANT_WRITES, Gate
 from quipu_client._transport import Attempt, Response
 
 
@@ -21,20 +21,22 @@ class Cluster(AsyncioTransport):
     def __init__(self, delay: float, servers: str = "a:1") -> None:
         self.delay = delay
         self.down = False
-        self.requests = 0
+        self.requests = 0  # a shared one counts once per call
         self.succeeded = 0
         self.calls: list[asyncio.Task[None]] = []
         self.client = AsyncClient(servers)
         self.client._cluster.transport = self
 
     async def send(self, attempt: Attempt) -> None:
-        self.requests += 1
+        calls = (attempt.request.body or b"").count(b'"op"')
+        self.requests += calls
         attempt.start()
         attempt.sent = True
         await asyncio.sleep(min(self.delay, attempt.timeout))
         if attempt.timeout >= self.delay:
             fails = self.down and b'"default"' in (attempt.request.body or b"")
-            attempt.receive(b"" if fails else b'[{"outcome":"applied","value":"1","old":"0","replayed":false}]')
+            result = b'{"outcome":"applied","value":"1","old":"0","replayed":false}'
+            attempt.receive(b"" if fails else b"[%s]" % b",".join([result] * calls))
             attempt.response = Response(503 if fails else 200, {})
 
     def start(self, calls: int, timeout: float = 3600, tenant: str = "default") -> None:
@@ -105,7 +107,7 @@ def test_impatient_calls_end_an_outage(loop: asyncio.AbstractEventLoop) -> None:
     assert cluster.succeeded >= 350
 
 
-@pytest.mark.parametrize(("tenants", "limit"), [(1, MAX_TENANT_ATTEMPTS), (50, MAX_CLIENT_ATTEMPTS)])
+@pytest.mark.parametrize(("tenants", "limit"), [(1, MAX_TENANT_WRITES), (50, MAX_CLIENT_ATTEMPTS)])
 def test_attempts_in_flight_are_bounded(loop: asyncio.AbstractEventLoop, tenants: int, limit: int) -> None:
     cluster = Cluster(5)  # two of these exceed the timeout of an attempt
 
@@ -144,8 +146,8 @@ def test_lasting_overload(loop: asyncio.AbstractEventLoop) -> None:
 
     async def test() -> None:
         for _ in range(10 * seconds):
-            cluster.start(2 * MAX_TENANT_ATTEMPTS // 10, timeout=3)
+            cluster.start(2 * MAX_TENANT_WRITES // 10, timeout=3)
             await asyncio.sleep(0.1)
 
     cluster.run(loop, test())
-    assert cluster.succeeded >= seconds * MAX_TENANT_ATTEMPTS / 2
+    assert cluster.succeeded >= seconds * MAX_TENANT_WRITES / 2

@@ -76,7 +76,7 @@ def test_response_size_is_limited(client: Client, proxy: Proxy, monkeypatch: pyt
 
 
 def test_cancellation(proxy: Proxy, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("quipu_client._gate.MAX_TENANT_ATTEMPTS", 1)
+    monkeypatch.setattr("quipu_client._gate.MAX_TENANT_WRITES", 1)
     client = AsyncClient(proxy.address, tenant=new_id(), timeout=PATIENCE, attempt_timeout=PATIENCE)
     applied = threading.Event()
     causes = []
@@ -248,7 +248,7 @@ def test_concurrent_loops_keep_their_connections(proxy: Proxy) -> None:
 
 @pytest.mark.parametrize("limit", [2, 100])
 def test_threads(node: Node, monkeypatch: pytest.MonkeyPatch, limit: int) -> None:
-    monkeypatch.setattr("quipu_client._gate.MAX_TENANT_ATTEMPTS", limit)
+    monkeypatch.setattr("quipu_client._gate.MAX_TENANT_WRITES", limit)
     with Client(node.http, tenant=new_id()) as client, ThreadPoolExecutor(16) as threads:
         assert sorted(threads.map(client.add, ["c"] * 150)) == list(range(1, 151))
 

@@ -40,21 +40,82 @@ def test_gevent(proxy: Proxy) -> None:
         barrier.wait()
         forward(exchange)
 
-    proxy.faults = [wait_for_all] * 10 + [forward] + [hang] * 10
+    proxy.faults = [wait_for_all] * 10 + [hang] * 2
     program = """
         from gevent import monkey; monkey.patch_all()
         import gevent.pool, pytest
         from quipu_client import Client, UnavailableError, new_id
 
         client = Client(address, tenant=new_id(), timeout=600, attempt_timeout=600)
-        assert sorted(gevent.pool.Pool().map(client.add, "c" * 10)) == list(range(1, 11))
-        assert client.get("c") == 10
+        assert gevent.pool.Pool().map(client.get, "c" * 10) == [0] * 10
         with pytest.raises(gevent.Timeout), gevent.Timeout(0.05):
             client.get("c")
         with pytest.raises(UnavailableError, match="timed out"):
             client.get("c", timeout=0.05)
     """
     run(proxy.address, program)
+
+
+def test_greenlets_share_requests(proxy: Proxy) -> None:
+    program = """
+        from gevent import monkey; monkey.patch_all()
+        import gevent
+        from quipu_client import Client, new_id
+
+        client = Client(address, tenant=new_id(), timeout=600, attempt_timeout=600)
+        killed = [gevent.spawn(client.add, "killed") for _ in range(10)]
+        others = [gevent.spawn(client.add, "c") for _ in range(50)]
+        gevent.sleep(0)
+        gevent.killall(killed)
+        assert sorted(greenlet.get() for greenlet in others) == list(range(1, 51))
+    """
+    run(proxy.address, program)
+    assert len(proxy.requests) < 10
+
+
+def test_fork_while_calls_wait(proxy: Proxy) -> None:
+    """The child must neither wait for its parent's request nor send its parent's waiting calls."""
+    child_is_done = threading.Event()
+
+    def hold_parent(exchange: Exchange) -> None:
+        if b'"done"' in exchange.body:
+            child_is_done.set()
+        if b'"parent"' in exchange.body:
+            child_is_done.wait(PATIENCE)
+        forward(exchange)
+
+    proxy.faults = [hold_parent] * 100
+    program = """
+        import os, time
+        from concurrent.futures import ThreadPoolExecutor
+        from quipu_client import Client, _share, new_id
+
+        _share.MAX_IN_FLIGHT, _share.MAX_GROUP_WAIT = 1, 600
+        client = Client(address, tenant=new_id(), timeout=600, attempt_timeout=600)
+        joins, join = [], _share.Sharer._join
+
+        def count_join(*args):
+            group = join(*args)
+            joins.append(group)
+            return group
+
+        _share.Sharer._join = count_join
+
+        with ThreadPoolExecutor(5) as threads:
+            results = threads.map(client.add, ["parent"] * 5)
+            while len(joins) < 5:
+                time.sleep(0.001)
+            if os.fork() == 0:
+                with ThreadPoolExecutor(8) as child_threads:
+                    values = sorted(child_threads.map(client.add, ["child"] * 40))
+                client.add("done")
+                os._exit(values != list(range(1, 41)))
+            assert os.wait()[1] == 0
+            assert sorted(results) == [1, 2, 3, 4, 5]
+        assert (client.get("parent"), client.get("child")) == (5, 40)
+    """
+    run(proxy.address, program, "-Wignore::DeprecationWarning")
+    assert sum(op["name"] == "parent" and op["op"] == "add" for request in proxy.requests for op in request) == 5
 
 
 @pytest.mark.parametrize("client", ["shared", "AsyncClient(address)"])

@@ -79,7 +79,7 @@ export class Retrier {
   readonly #timeoutMs: number;
   readonly #attemptTimeoutMs: number;
   readonly #dispatcher: Dispatcher;
-  /** Holds a tenant's gate only while it has calls in progress. */
+  /** Holds the gates of a tenant's reads and of its writes, each only while it has calls in progress. */
   readonly #gates = new Map<string, Gate>();
   /**
    * Selects the address that calls use, modulo their number. It only grows, so that a late failure
@@ -108,16 +108,19 @@ export class Retrier {
     if (signal && !signal.addEventListener) throw invalid('signal', 'must be an AbortSignal');
     const deadline = performance.now() + checkTimeout('timeoutMs', timeoutMs);
 
-    const gate = this.#gates.get(tenant) ?? new Gate(this.#addresses.length);
-    this.#gates.set(tenant, gate);
+    // A node that is read-only or has a full disk still serves reads, so they must not back off with the writes.
+    const writes = entries.some((entry) => entry.isWrite);
+    const gateKey = `${writes ? 'write' : 'read'} ${tenant}`;
+    const gate = this.#gates.get(gateKey) ?? new Gate(this.#addresses.length);
+    this.#gates.set(gateKey, gate);
     gate.calls++;
     try {
-      const alone = !entries.some((entry) => entry.isWrite); // reads need not wait for the commits of other calls
+      const alone = !writes; // reads need not wait for the commits of other calls
       const progress = { pending: entries, alone, position: 0, failures: 0, misconfigured: new Set<Address>() };
       await this.#retry({ route, signal, deadline, gate, ...progress });
     } finally {
       gate.calls--;
-      if (gate.calls === 0) this.#gates.delete(tenant);
+      if (gate.calls === 0) this.#gates.delete(gateKey);
     }
   }
 

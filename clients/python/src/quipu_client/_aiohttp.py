@@ -7,12 +7,13 @@ import io
 import os
 import time
 import weakref
-from collections.abc import AsyncGenerator
+from collections.abc import AsyncGenerator, Callable, Coroutine
 from contextlib import suppress
 from typing import Any
 
 from ._gate import Gates
-from ._transport import CONNECT_TIMEOUT, IDLE_TIMEOUT, Attempt, Response
+from ._share import Sharer
+from ._transport import CONNECT_TIMEOUT, IDLE_TIMEOUT, Attempt, Queues, Response
 
 try:
     import aiohttp
@@ -23,8 +24,11 @@ except ModuleNotFoundError as error:
 
 
 class AsyncioTransport:
-    async def gates(self) -> Gates:
-        return (await self._current_pool()).gates
+    async def queues(self) -> Queues:
+        return (await self._current_pool()).queues
+
+    def spawn(self, work: Callable[[], Coroutine[Any, Any, None]]) -> Callable[[], object]:
+        return asyncio.create_task(work()).cancel  # the loop itself keeps only a weak reference
 
     def new_waiter(self) -> _Waiter:
         return _Waiter()
@@ -76,25 +80,28 @@ def _current_pools() -> weakref.WeakKeyDictionary[AsyncioTransport, _Pool]:
 
 class _Waiter:
     def __init__(self) -> None:
-        self._event = asyncio.Event()
+        self._future: asyncio.Future[None] | None = None
 
     def wake(self) -> None:
-        self._event.set()
+        if self._future is not None and not self._future.done():
+            self._future.set_result(None)
 
     async def wait(self, seconds: float) -> None:
-        timer = asyncio.get_running_loop().call_later(seconds, self.wake)
+        # No other task runs between a caller's check and this wait, so an earlier wake need not be remembered.
+        loop = asyncio.get_running_loop()
+        self._future = loop.create_future()
+        timer = loop.call_later(seconds, self.wake)
         try:
-            await self._event.wait()
+            await self._future
         finally:
             timer.cancel()
-            self._event.clear()
 
 
 class _Pool:
     """The connections of one client on one event loop."""
 
     def __init__(self) -> None:
-        self.gates = Gates()
+        self.queues = Queues(Gates(), Sharer())
         self.connector = _Connector()
         self._loop = asyncio.get_running_loop()
 

@@ -7,10 +7,10 @@ import inspect
 import ssl
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from types import EllipsisType
-from typing import Any, Concatenate, ParamSpec, TypeVar, cast
+from typing import Any, Concatenate, ParamSpec, TypeVar
 
 from ._client import DEFAULT_ATTEMPT_TIMEOUT, DEFAULT_TIMEOUT, AsyncClient
-from ._urllib3 import BlockingTransport
+from ._urllib3 import BlockingTransport, finish
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -19,14 +19,6 @@ T = TypeVar("T")
 class _BlockingCalls(AsyncClient):
     def _new_transport(self) -> BlockingTransport:
         return BlockingTransport()
-
-
-def _finish(call: Awaitable[T]) -> T:
-    try:
-        next(call.__await__())
-    except StopIteration as stop:
-        return cast(T, stop.value)
-    raise AssertionError("a blocking call awaited something other than its transport")
 
 
 def _describe(wrapper: Any, method: Any) -> None:
@@ -40,7 +32,7 @@ def _describe(wrapper: Any, method: Any) -> None:
 
 def _method(method: Callable[Concatenate[AsyncClient, P], Awaitable[T]]) -> Callable[Concatenate[Client, P], T]:
     def call(self: Client, /, *args: P.args, **kwargs: P.kwargs) -> T:
-        return _finish(method(self._calls, *args, **kwargs))
+        return finish(method(self._calls, *args, **kwargs))
 
     _describe(call, method)
     return call
@@ -53,7 +45,7 @@ def _iterator(
         elements = method(self._calls, *args, **kwargs)
         while True:
             try:
-                yield _finish(anext(elements))
+                yield finish(anext(elements))
             except StopAsyncIteration:
                 return
 

@@ -11,7 +11,7 @@ import random
 import re
 import ssl
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Any, Generic, Literal, TypeVar
 
@@ -19,8 +19,8 @@ from urllib3.util import parse_url
 
 from ._errors import InvalidError, Part, PartlyAppliedError, QuipuError, UnavailableError, UnknownOutcomeError
 from ._gate import Gate
-from ._transport import Attempt, Request, Server, Transport
-from ._values import check_seconds, encode_json, expect, new_id
+from ._transport import Attempt, Batch, Request, Server, Transport, new_proxy_key
+from ._values import check_seconds, encode_json, expect
 from ._wire import MALFORMED, Failure, decode_foreign, decode_problem, is_problem
 
 T = TypeVar("T")
@@ -93,16 +93,23 @@ class Call(Generic[T]):
     entries: list[Entry[T]]
     envelope: str | None = None  # the field of the request that holds the entries; None for a bare array
     id: str | None = None  # the ID that repeats the whole call, if it has several entries
+    may_share: bool = False  # whether it is a POST whose entries can be sent with those of other calls
 
-    def encode(self, pending: list[Entry[T]]) -> bytes | None:
-        bodies = [entry.body for entry in pending]
-        if self.method == "POST":
-            return encode_json({self.envelope: bodies} if self.envelope else bodies)
-        return None if bodies[0] is None else encode_json(bodies[0])
+    def batch(self, pending: list[Entry[T]]) -> Batch | None:
+        if self.method != "POST":
+            return None
+        array = encode_json([entry.body for entry in pending])
+        return Batch(self.envelope, array[1:-1], len(pending))
+
+    def encode(self, batch: Batch | None) -> bytes | None:
+        if batch is not None:
+            return batch.encode()
+        body = self.entries[0].body
+        return None if body is None else encode_json(body)
 
     def idempotency_key(self) -> str | None:
         if self.method == "POST":
-            return None if self.envelope else new_id()  # only tells load balancers that they may retry a batch
+            return None if self.envelope else new_proxy_key()
         id = self.entries[0].id
         return None if id is None else f'"{id}"'  # the server removes one pair of quotes
 
@@ -117,6 +124,10 @@ class Call(Generic[T]):
 
     def record(self, pending: list[Entry[T]], attempt: Attempt) -> None:
         response = attempt.response
+        # Such a response describes only the load balancer's last attempt.
+        if attempt.repeated or (response is not None and "Quipu-Retried" in response.headers):
+            for entry in pending:
+                entry.maybe_applied = True
         if response is None:
             error = UnavailableError(f"no response from {attempt.request.server.authority}: {attempt.error}")
             for entry in pending:
@@ -124,31 +135,30 @@ class Call(Generic[T]):
                 if attempt.sent or entry.failure is None or entry.failure.error.code == error.code:
                     entry.record(Failure(error, retryable=True, maybe_applied=attempt.sent))
             return
-        results = self._decode_all(response.status, attempt.body, pending)
-        for entry, result in zip(pending, results, strict=True):
+        for entry, result in zip(pending, self._decode_all(response.status, attempt, pending), strict=True):
             entry.record(result)
-            if "Quipu-Retried" in response.headers:  # the response describes only the load balancer's last attempt
-                entry.maybe_applied = True
 
-    def _decode_all(self, status: int, body: bytearray, pending: list[Entry[T]]) -> Sequence[T | Failure]:
+    def _decode_all(self, status: int, attempt: Attempt, pending: list[Entry[T]]) -> Sequence[T | Failure]:
         try:
-            data = json.loads(body)
-            if is_problem(data, status):
-                return [decode_problem(data)] * len(pending)
-            if self.method != "POST":
-                return [pending[0].decode(data)]
-            results = expect(list, data["results"] if self.envelope else data)
+            results = attempt.results
+            if results is None:
+                data = json.loads(attempt.body)
+                if is_problem(data, status):
+                    return [decode_problem(data)] * len(pending)
+                if self.method != "POST":
+                    return [pending[0].decode(data)]
+                results = expect(list, data["results"] if self.envelope else data)
             return [entry.decode(result) for entry, result in zip(pending, results, strict=True)]
         except MALFORMED:
             pass
-        return [decode_foreign(status, body)] * len(pending)
+        return [decode_foreign(status, attempt.body)] * len(pending)
 
     def error(self) -> QuipuError | None:
         """Returns the error that describes all entries, or None if they all succeeded."""
+        if all(entry.failure is None for entry in self.entries):
+            return None
         parts = tuple(entry.report() for entry in self.entries)
         errors = [part.error for part in parts if part.error is not None]
-        if not errors:
-            return None
         id = parts[0].id if len(parts) == 1 else self.id
         unknown = [error for error in errors if isinstance(error, UnknownOutcomeError)]
         # The code "aborted" only means that another operation failed.
@@ -242,8 +252,9 @@ class Cluster:
 
     async def _retry(self, tenant: str, call: Call[T], deadline: float) -> None:
         """Tries each server in turn, and backs off after each round."""
-        gates = await self.transport.gates()
-        gate = gates.of(tenant, len(self._servers))
+        gates, sharer = await self.transport.queues()
+        writes = any(entry.is_write for entry in call.entries)
+        gate = gates.of(tenant, writes, len(self._servers))
         delays = backoff()
         untrusted = set()
         reconnect = False
@@ -257,11 +268,16 @@ class Cluster:
                 seconds = deadline - time.monotonic()
                 if number == 1:
                     index = self._visit.index
-                    if len(self._servers) > 1 and any(entry.is_write for entry in pending):
+                    if len(self._servers) > 1 and writes:
                         seconds /= 2  # leaves time to learn the outcome from another server
-                request = self._request(self._servers[index], call, pending)
+                batch = call.batch(pending)
+                request = self._request(self._servers[index], call, batch)
                 attempt = Attempt(request, min(seconds, self._attempt_timeout), reconnect)
-                await self._send(gate, index, attempt, call, pending)
+                if batch is not None and call.may_share:
+                    sending = sharer.send(self.transport, tenant, attempt, batch, waiter)
+                else:
+                    sending = self.transport.send(attempt)
+                await self._send(sending, gate, index, attempt, call, pending)
             finally:
                 gates.shared.leave(waiter)
                 gate.leave(waiter)
@@ -287,7 +303,9 @@ class Cluster:
                 return
             await self.transport.sleep(delay)
 
-    async def _send(self, gate: Gate, index: int, attempt: Attempt, call: Call[T], pending: list[Entry[T]]) -> None:
+    async def _send(
+        self, sending: Awaitable[None], gate: Gate, index: int, attempt: Attempt, call: Call[T], pending: list[Entry[T]]
+    ) -> None:
         """Makes one attempt. It tells the gate the result, and moves the client on if the server is at fault."""
         visit = self._visit
         if visit.index != index:
@@ -297,7 +315,7 @@ class Cluster:
             attempt.reconnect = True
         interrupted = True
         try:
-            await self.transport.send(attempt)
+            await sending
             interrupted = attempt.timed_out and attempt.timeout < self._attempt_timeout
         finally:
             call.record(pending, attempt)
@@ -324,8 +342,8 @@ class Cluster:
             index = (visit.index + 1) % len(self._servers)
             self._visit = _Visit(index, reconnect=attempt.response is None)
 
-    def _request(self, server: Server, call: Call[T], pending: list[Entry[T]]) -> Request:
-        body = call.encode(pending)
+    def _request(self, server: Server, call: Call[T], batch: Batch | None) -> Request:
+        body = call.encode(batch)
         headers = {"Host": server.authority, **self._headers}
         if body is not None:
             headers["Content-Type"] = "application/json"

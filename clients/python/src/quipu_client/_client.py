@@ -183,7 +183,8 @@ class AsyncClient:
         for index, event in enumerate(events):
             body = _wire.encode_event(event)
             entries.append(Entry(partial(_wire.decode_event, index, event), body["id"], body))
-        return await self._cluster.run(self._tenant, Call("POST", self._target("events"), entries, "events"), timeout)
+        call = Call("POST", self._target("events"), entries, "events", may_share=True)
+        return await self._cluster.run(self._tenant, call, timeout)
 
     async def usage(
         self,
@@ -427,7 +428,8 @@ class AsyncClient:
         _check_reads_follow_writes(bodies)
         entries: list[Entry[Result]] = [Entry(_wire.decode_result, body.get("id"), body) for body in bodies]
         target = "/v1/batch?int64=string" + ("&atomic=true" if atomic else "")
-        return await self._cluster.run(self._tenant, Call("POST", target, entries, id=id), timeout)
+        may_share = not atomic and len(entries) == 1 and entries[0].is_write  # reads need not wait for commits
+        return await self._cluster.run(self._tenant, Call("POST", target, entries, id=id, may_share=may_share), timeout)
 
     async def _write_items(
         self, kind: Literal["addItem", "removeItem"], name: str, items: Iterable[str], id: str, timeout: float | None
@@ -446,7 +448,7 @@ class AsyncClient:
         self, id: str, decode: Callable[[Any], T | _wire.Failure], timeout: float | None, **action: object
     ) -> T:
         entry: Entry[T] = Entry(decode, id, {"id": id, **action})
-        return await self._run(Call("POST", self._target("quota-batch"), [entry], "requests"), timeout)
+        return await self._run(Call("POST", self._target("quota-batch"), [entry], "requests", may_share=True), timeout)
 
     async def _get(self, path: str, decode: Callable[[Any], T], timeout: float | None, /, **query: object) -> T:
         return await self._run(Call("GET", self._target(path, **query), [Entry(decode)]), timeout)
@@ -475,7 +477,7 @@ class AsyncClient:
         return self._target(f"quotas/{encode_segment('name', name)}", step=check_text("step", step))
 
     def _target(self, path: str, /, **query: object) -> str:
-        encoded = urlencode(without_none(**query, int64="string"), doseq=True)
+        encoded = urlencode(without_none(**query, int64="string"), doseq=True) if query else "int64=string"
         return f"/v1/tenants/{encode_segment('tenant', self._tenant)}/{path}?{encoded}"
 
 

@@ -11,8 +11,9 @@ import weakref
 from collections import OrderedDict
 from typing import Protocol
 
-MAX_TENANT_ATTEMPTS = 100
-MAX_CLIENT_ATTEMPTS = 200  # each needs a connection; one stalled tenant cannot take them all
+MAX_TENANT_WRITES = 100
+MAX_TENANT_READS = 50
+MAX_CLIENT_ATTEMPTS = 200  # each may need a connection; one stalled tenant cannot take them all
 PROBE_INTERVAL = 0.1  # seconds between the starts of a tenant's attempts during an outage
 
 
@@ -20,7 +21,7 @@ class Waiter(Protocol):
     """Suspends the thread or the task of one attempt."""
 
     def wake(self) -> None:
-        """Ends the current or the next wait."""
+        """Ends the current wait, or the next one if its caller may already have checked its condition."""
 
     async def wait(self, seconds: float) -> None: ...
 
@@ -105,12 +106,15 @@ class Gates:
     def __init__(self) -> None:
         self.shared = Gate(MAX_CLIENT_ATTEMPTS, servers=1)  # gets no failures, so it never spaces attempts out
         self._lock = threading.RLock()
-        self._tenants: weakref.WeakValueDictionary[str, Gate] = weakref.WeakValueDictionary()
+        self._tenants: weakref.WeakValueDictionary[tuple[str, bool], Gate] = weakref.WeakValueDictionary()
 
-    def of(self, tenant: str, servers: int) -> Gate:
-        """Returns the gate of a tenant, which lasts while any call holds it."""
+    def of(self, tenant: str, writes: bool, servers: int) -> Gate:
+        """Returns the gate of a tenant's reads or of its writes, which lasts while any call holds it.
+
+        A node that is read-only or has a full disk still serves reads, so they must not back off with the writes.
+        """
         with self._lock:
-            gate = self._tenants.get(tenant)
+            gate = self._tenants.get((tenant, writes))
             if gate is None:
-                gate = self._tenants[tenant] = Gate(MAX_TENANT_ATTEMPTS, servers)
+                gate = self._tenants[tenant, writes] = Gate(MAX_TENANT_WRITES if writes else MAX_TENANT_READS, servers)
             return gate

@@ -1,12 +1,18 @@
 """The interface between the rules in _call.py and the transports in _urllib3.py and _aiohttp.py."""
 
+from __future__ import annotations
+
+import os
 import ssl
 import time
-from collections.abc import Mapping
+from collections.abc import Callable, Coroutine, Mapping
 from dataclasses import dataclass, field
-from typing import NamedTuple, Protocol
+from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
 from ._gate import Gates, Waiter
+
+if TYPE_CHECKING:
+    from ._share import Sharer
 
 MAX_RESPONSE_BYTES = 64 << 20
 CONNECT_TIMEOUT = 2.0
@@ -21,6 +27,26 @@ class Server(NamedTuple):
     authority: str  # the value of the Host header
     path: str  # the prefix of each request's target
     tls: ssl.SSLContext | None
+
+
+class Batch(NamedTuple):
+    """The body of a POST."""
+
+    envelope: str | None  # the field that holds the entries; None for a bare array
+    entries: bytes  # as JSON, separated by commas
+    length: int  # the number of entries
+
+    @property
+    def size(self) -> int:
+        return len(self.entries) + len(",")
+
+    def encode(self) -> bytes:
+        return b'{"%s":[%s]}' % (self.envelope.encode(), self.entries) if self.envelope else b"[%s]" % self.entries
+
+
+def new_proxy_key() -> str:
+    """Returns an Idempotency-Key that only tells load balancers that they may retry a batch."""
+    return os.urandom(16).hex()
 
 
 @dataclass
@@ -49,6 +75,8 @@ class Attempt:
     sent: bool = False  # whether any part of the request may have left this process
     response: Response | None = None
     body: bytearray = field(default_factory=bytearray, repr=False)
+    results: list[Any] | None = None  # replaces body, if the attempt was part of a shared request
+    repeated: bool = False  # whether a shared request was refused before, but may have been applied
     error: str = _TIMED_OUT  # why there is no response
     tls_mismatch: bool = False  # whether the server has an untrusted certificate, or no TLS
 
@@ -90,8 +118,19 @@ class Attempt:
         self.tls_mismatch = getattr(error, "reason", None) in ("CERTIFICATE_VERIFY_FAILED", "WRONG_VERSION_NUMBER")
 
 
+class Queues(NamedTuple):
+    """Where the calls of one process or event loop wait for each other."""
+
+    gates: Gates
+    sharer: Sharer
+
+
 class Transport(Protocol):
-    async def gates(self) -> Gates: ...
+    async def queues(self) -> Queues: ...
+
+    def spawn(self, work: Callable[[], Coroutine[Any, Any, None]]) -> Callable[[], object]:
+        """Starts work in the background, or raises RuntimeError. The result cancels the work, if that is possible."""
+
     def new_waiter(self) -> Waiter: ...
     async def send(self, attempt: Attempt) -> None: ...
     async def sleep(self, seconds: float) -> None: ...

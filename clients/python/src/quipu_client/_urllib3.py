@@ -12,16 +12,29 @@ import socket
 import threading
 import time
 from collections import defaultdict, deque
+from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
 from http.client import HTTPException
-from typing import Any
+from typing import Any, TypeVar, cast
 
 from urllib3.connection import HTTPConnection
 from urllib3.exceptions import HTTPError
 from urllib3.util import wait_for_read
 
 from ._gate import Gates
-from ._transport import CONNECT_TIMEOUT, IDLE_TIMEOUT, Attempt, Response, Server
+from ._share import Sharer
+from ._transport import CONNECT_TIMEOUT, IDLE_TIMEOUT, Attempt, Queues, Response, Server
+
+T = TypeVar("T")
+
+
+def finish(call: Awaitable[T]) -> T:
+    """Runs a coroutine that awaits only a BlockingTransport."""
+    try:
+        next(call.__await__())
+    except StopIteration as stop:
+        return cast(T, stop.value)
+    raise AssertionError("a blocking call awaited something other than its transport")
 
 
 class BlockingTransport:
@@ -30,11 +43,15 @@ class BlockingTransport:
     def __init__(self) -> None:
         self._idle: dict[Server, deque[_Connection]] = defaultdict(deque)
         # By process ID. A forked process lacks the threads that hold its parent's turns and locks.
-        self._gates: dict[int, Gates] = {}
+        self._queues: dict[int, Queues] = {}
 
-    async def gates(self) -> Gates:
+    async def queues(self) -> Queues:
         pid = os.getpid()
-        return self._gates.get(pid) or self._gates.setdefault(pid, Gates())
+        return self._queues.get(pid) or self._queues.setdefault(pid, Queues(Gates(), Sharer()))
+
+    def spawn(self, work: Callable[[], Coroutine[Any, Any, None]]) -> Callable[[], object]:
+        threading.Thread(target=lambda: finish(work()), name="quipu-client", daemon=True).start()
+        return lambda: None  # the thread ends with its attempt's deadline
 
     def new_waiter(self) -> _Waiter:
         return _Waiter()
@@ -66,15 +83,18 @@ class BlockingTransport:
 
 
 class _Waiter:
+    """Is like a threading.Event that clears itself, at a fraction of the cost. It is set while its lock is free."""
+
     def __init__(self) -> None:
-        self._event = threading.Event()
+        self._lock = threading.Lock()
+        self._lock.acquire()
 
     def wake(self) -> None:
-        self._event.set()
+        with suppress(RuntimeError):  # it was already set
+            self._lock.release()
 
     async def wait(self, seconds: float) -> None:
-        self._event.wait(min(seconds, threading.TIMEOUT_MAX))
-        self._event.clear()
+        self._lock.acquire(timeout=min(max(seconds, 0), threading.TIMEOUT_MAX))
 
 
 def _take(idle: deque[_Connection]) -> _Connection | None:

@@ -3,10 +3,9 @@
 import decimal
 import json
 import math
+import os
 import re
-import secrets
 import time
-import uuid
 from collections.abc import Iterable
 from datetime import date, datetime, timedelta, timezone
 from decimal import Decimal
@@ -24,15 +23,18 @@ T = TypeVar("T")
 # A value has up to 19 digits before the point and 18 after it. The application's context may have fewer.
 _EXACT = decimal.Context(prec=19 + 18, traps=[decimal.Inexact, decimal.InvalidOperation])
 _SMALLEST = Decimal("1e-18")
+_ENCODER = json.JSONEncoder(ensure_ascii=False, separators=(",", ":"))
 
 
 def new_id() -> str:
     """Returns a new UUIDv7 (RFC 9562). It keeps no state, so forked processes get different IDs."""
     milliseconds = time.time_ns() // 1_000_000
     version, variant = 7, 0b10
-    high = milliseconds << 16 | version << 12 | secrets.randbits(12)
-    low = variant << 62 | secrets.randbits(62)
-    return str(uuid.UUID(int=high << 64 | low))
+    random = int.from_bytes(os.urandom(10), "big")
+    high = milliseconds << 16 | version << 12 | random >> 68
+    low = variant << 62 | random % (1 << 62)
+    digits = f"{high:016x}{low:016x}"  # the module uuid takes four times as long
+    return f"{digits[:8]}-{digits[8:12]}-{digits[12:16]}-{digits[16:20]}-{digits[20:]}"
 
 
 def id_or_new(id: str | None) -> str:
@@ -147,7 +149,7 @@ def encode_instant(field: str, value: datetime | None) -> str | None:
 
 def encode_json(value: object) -> bytes:
     try:
-        text = json.dumps(value, ensure_ascii=False, separators=(",", ":"))
+        text = _ENCODER.encode(value)
     except TypeError as error:
         raise InvalidError(f"the request cannot be encoded: {error}") from None
     return encode_text("the request", text)
