@@ -29,6 +29,7 @@ var scenarios = []h.Scenario{
 
 	{Name: "busy-month", Summary: "month with 8 million events", Rounds: 1, TestOnly: true, Define: busyMonth},
 	{Name: "billing", Summary: "a consume with its event, and two calls", Rounds: 3, TestOnly: true, Define: billing},
+	{Name: "libraries", Summary: "each library, compared with Redis's", Rounds: 3, TestOnly: true, Define: libraries},
 	{Name: "capacity", Summary: "a million customers", Rounds: 3, TestOnly: true, Define: capacity},
 	{Name: "uncached", Summary: "IDs that exceed the page cache (root)", Rounds: 1, TestOnly: true, Define: uncached},
 	{Name: "move", Summary: "a restore from the embedded store into Cassandra", Rounds: 1, TestOnly: true, Define: move},
