@@ -48,8 +48,8 @@ type sharedRequest struct {
 	err      error
 }
 
-// NewSharer returns a Sharer that records large requests with rec. Small ones use unchecked, which is the backend of rec
-// without its checks of the caller in a context.
+// NewSharer returns a Sharer that records large requests with rec. Small ones use unchecked, which is the backend of
+// rec without its checks of the caller in a context.
 func NewSharer(rec *Recorder, unchecked metering.Backend) *Sharer {
 	small := *rec
 	small.backend = unchecked
