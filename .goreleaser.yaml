@@ -7,14 +7,17 @@ builds:
     goos: [linux, darwin]
     goarch: [amd64, arm64]
     ldflags: ["-s -w -X main.version={{ .Version }}"]
+    flags: [-buildvcs=false] # Go's own stamp depends on the clone's tags and untracked files
 
 archives:
   - formats: [tar.gz]
+    # An archive must not depend on who built it, or when.
+    builds_info: {owner: root, group: root, mode: 0755, mtime: "{{ .CommitDate }}"}
     files:
-      - LICENSE
-      - README.md
-      - CHANGELOG.md
-      - {src: bin/THIRD_PARTY_LICENSES, strip_parent: true}
+      - {src: LICENSE, info: &text {owner: root, group: root, mode: 0644, mtime: "{{ .CommitDate }}"}}
+      - {src: README.md, info: *text}
+      - {src: CHANGELOG.md, info: *text}
+      - {src: bin/THIRD_PARTY_LICENSES, strip_parent: true, info: *text}
 
 # scripts/release.sh writes the checksums, after it has added the packages.
 checksum:

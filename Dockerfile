@@ -8,8 +8,8 @@ COPY clients/go/persist/go.mod clients/go/persist/
 RUN go mod download
 COPY . .
 ARG TARGETARCH
-ARG VERSION=devel
-RUN GOARCH=$TARGETARCH make image-files VERSION=$VERSION
+ARG VERSION
+RUN GOARCH=$TARGETARCH make image-files ${VERSION:+VERSION=$VERSION}
 
 # The tests run only this stage, with files that were built on the host. See scripts/docker.sh.
 FROM scratch

@@ -14,8 +14,7 @@ export HTTP_PORT RESP_PORT GRPC_PORT PEER_PORT DEBUG_PORT DATA LB STORE COUNTERS
 NODE_SETTINGS := $(shell grep -so '^ *QUIPU_[A-Z_]*' .env)
 $(foreach name,$(NODE_SETTINGS),$(eval up dev: export $(name) := $$(strip $$($(name)))))
 BINARY := bin/quipu
-# The pattern leaves out the Go client's tags, clients/go/vX.Y.Z.
-VERSION := $(shell git describe --tags --match 'v[0-9]*' --always --dirty 2>/dev/null || echo devel)
+VERSION := $(shell scripts/version.sh)
 GO_LDFLAGS := -s -w -X main.version=$(VERSION)
 
 # These tags leave out unused parts of dependencies: Bigtable's DirectPath, the validators of Envoy's

@@ -39,6 +39,7 @@ long-ids: build
 
 long-release: release
 	scripts/test-release.sh $(VERSION)
+	scripts/test-reproducible.sh $(VERSION)
 	GOOS=darwin GOARCH=arm64 go vet $(ALL_PACKAGES)
 	GOOS=darwin GOARCH=arm64 go vet -tags $(TAGS),integration,long,testhooks,kubernetes ./...
 	GOOS=windows go vet $(CLIENT)/...

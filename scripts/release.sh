@@ -5,6 +5,11 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 dist=$PWD/dist
 
+# Two builds of one commit give the same files. See https://reproducible-builds.org/specs/source-date-epoch/.
+SOURCE_DATE_EPOCH=$(git log -1 --format=%ct)
+export SOURCE_DATE_EPOCH LC_ALL=C
+umask 022
+
 mkdir -p bin
 scripts/licenses.sh {linux,darwin}/{amd64,arm64} >bin/THIRD_PARTY_LICENSES
 VERSION=$1 scripts/tool.sh goreleaser release --snapshot --clean

@@ -265,8 +265,9 @@ func commitToRecord() string {
 	if changes := git("status --porcelain" + code); changes != "" {
 		Fatalf("-record needs committed code, but these files have changed:\n%s", changes)
 	}
-	// The Makefile takes the version from git describe.
-	built := strings.TrimSuffix(strings.Fields(Run(*quipuFlag, "--version"))[1], "-dirty")
+	// The version is a tag, or ends with a commit. See scripts/version.sh.
+	version := strings.TrimSuffix(strings.Fields(Run(*quipuFlag, "--version"))[1], "-dirty")
+	built := version[strings.LastIndex(version, "+")+1:]
 	if git("diff --name-only "+built+code) != "" {
 		Fatalf("the code has changed since %s was built from %s: run make build", *quipuFlag, built)
 	}
