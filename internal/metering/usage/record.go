@@ -290,7 +290,13 @@ func (r *request) rejectUnlessRetries(ctx context.Context, rejected map[int]Stat
 			unproven = append(unproven, i)
 		}
 	}
-	return r.checkNeverCounted(ctx, unproven)
+	err := r.checkNeverCounted(ctx, unproven)
+	if err != nil { // a Sharer passes statuses on even after an error
+		for _, i := range unproven {
+			r.statuses[i] = undecided
+		}
+	}
+	return err
 }
 
 // checkNeverCounted gives the status PastDeadline to each event whose record may have expired.

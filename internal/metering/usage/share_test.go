@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/quipudb/quipu/clients/go/quipu"
+	"github.com/quipudb/quipu/internal/store"
 	"github.com/quipudb/quipu/internal/testutil/memstore"
 )
 
@@ -31,7 +32,7 @@ func recordTogether(t *testing.T, prepare func(*fixture) []*member) (*fixture, [
 		f := newFixture(t, "UTC", noon)
 		f.acceptAll(add("first", "other", "1", nil))
 		members := prepare(f)
-		sharer := NewSharer(f.recorder, f)
+		sharer := NewSharer(f.recorder, f.recorder.backend)
 		state := &sharingTenant{calls: 1} // as if another call were in progress
 		sharer.tenants[tenant] = state
 
@@ -171,5 +172,34 @@ func TestSharedCommitFails(t *testing.T) {
 			t.Errorf("got %d accepted events, want 3", accepted)
 		}
 		f.expectTotal("c", "3")
+	}
+}
+
+// unreadableName is a backend that fails each read of one name.
+type unreadableName struct {
+	*fixture
+	name string
+}
+
+func (b unreadableName) Read(ctx context.Context, ops []store.Op, results []store.Result) error {
+	if slices.ContainsFunc(ops, func(op store.Op) bool { return op.Name == b.name }) {
+		return quipu.ErrNoMajority
+	}
+	return b.fixture.Read(ctx, ops, results)
+}
+
+// TestUnprovenRejection fails the proof that an event was never counted. The status Closed would tell its sender to
+// send it again with another time.
+func TestUnprovenRejection(t *testing.T) {
+	late := add("late", "c", "1", at("2026-03-09T12:00:00Z"))
+	_, members := recordTogether(t, func(f *fixture) []*member {
+		f.mustClose("2026-03-10T00:00:00Z")
+		key := metricDay{late.metric(), late.Time.Truncate(day).UnixMilli()}
+		f.recorder.backend = unreadableName{f, key.ofRejections().deadlineName()}
+		return append(newMembers(1), &member{events: []Event{late}})
+	})
+	members[0].expect(t, "accepted")
+	if m := members[1]; !errors.Is(m.err, quipu.ErrNoMajority) {
+		t.Errorf("got %v, %v; want the error of the read", m.statuses, m.err)
 	}
 }
