@@ -111,6 +111,37 @@ def test_refusal_after_a_balancer_retried(client: Client, proxy: Proxy) -> None:
     assert client.get("c") == 5
 
 
+@pytest.mark.parametrize("interruption", [KeyboardInterrupt(), RuntimeError("from a signal handler")])
+def test_interrupted_start(proxy: Proxy, monkeypatch: pytest.MonkeyPatch, interruption: BaseException) -> None:
+    """Interrupts the caller that starts the thread of a shared request. The request is sent all the same."""
+    start = threading.Thread.start
+
+    def interrupted_start(thread: threading.Thread) -> None:
+        start(thread)
+        if thread.name == "quipu-client":
+            raise interruption
+
+    monkeypatch.setattr(threading.Thread, "start", interrupted_start)
+    with Client(proxy.address, tenant=new_id(), timeout=PATIENCE, attempt_timeout=PATIENCE) as client:
+        results = together(client, proxy, [add] * 6)
+        results.remove(interruption)
+        assert sorted(results) == [1, 2, 3, 4, 5]
+        assert client.get("c") == 5
+
+
+def test_no_thread_can_start(proxy: Proxy, monkeypatch: pytest.MonkeyPatch) -> None:
+    start = threading.Thread.start
+
+    def failing_start(thread: threading.Thread) -> None:
+        if thread.name == "quipu-client":
+            raise RuntimeError("can't start new thread")
+        start(thread)
+
+    monkeypatch.setattr(threading.Thread, "start", failing_start)
+    with Client(proxy.address, tenant=new_id(), timeout=PATIENCE, attempt_timeout=PATIENCE) as client:
+        assert sorted(together(client, proxy, [add] * 6)) == [1, 2, 3, 4, 5, 6]
+
+
 def test_cancellations(proxy: Proxy) -> None:
     """Cancels one call while it waits in a group, and one while its group is in flight."""
     client = AsyncClient(proxy.address, tenant=new_id(), timeout=PATIENCE, attempt_timeout=PATIENCE)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextvars
 import io
 import os
 import time
@@ -28,7 +29,8 @@ class AsyncioTransport:
         return (await self._current_pool()).queues
 
     def spawn(self, work: Callable[[], Coroutine[Any, Any, None]]) -> Callable[[], object]:
-        return asyncio.create_task(work()).cancel  # the loop itself keeps only a weak reference
+        task = contextvars.Context().run(asyncio.create_task, work())  # it belongs to no caller's trace
+        return task.cancel  # the loop itself keeps only a weak reference
 
     def new_waiter(self) -> _Waiter:
         return _Waiter()

@@ -176,22 +176,22 @@ class Sharer:
 
     def _flush(self, transport: Transport, queue: _Queue) -> None:
         """Puts the waiting group in flight. The caller must hold the lock."""
-        group, queue.waiting = queue.waiting, None
+        group = queue.waiting
         assert group is not None
         members = list(group.members)
-        queue.in_flight.append(group)
         group.sent_at = time.monotonic()
         group.deadline = max(member.attempt.deadline for member in members)
-        if len(members) > 1:
-            group.shared = shared = _combine(members, group.deadline - group.sent_at)
-            try:
-                group.cancel = transport.spawn(lambda: self._send_group(transport, group, shared, members))
-            except RuntimeError:  # the interpreter is exiting, or has too many threads
-                group.shared = None
-        group.calls = len(members)
-        if group.shared is None:
-            for member in members:
-                member.waiter.wake()
+        shared = group.shared = _combine(members, group.deadline - group.sent_at) if len(members) > 1 else None
+        # A signal handler or gevent can interrupt spawn after the work has started, so the group counts as sent first.
+        group.calls, queue.waiting = len(members), None
+        queue.in_flight.append(group)
+        if shared is not None:
+            if cancel := transport.spawn(lambda: self._send_group(transport, group, shared, members)):
+                group.cancel = cancel
+                return
+            group.shared = None
+        for member in members:
+            member.waiter.wake()
 
     async def _send_group(self, transport: Transport, group: _Group, shared: Attempt, members: list[_Member]) -> None:
         try:

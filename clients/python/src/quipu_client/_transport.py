@@ -128,8 +128,8 @@ class Queues(NamedTuple):
 class Transport(Protocol):
     async def queues(self) -> Queues: ...
 
-    def spawn(self, work: Callable[[], Coroutine[Any, Any, None]]) -> Callable[[], object]:
-        """Starts work in the background, or raises RuntimeError. The result cancels the work, if that is possible."""
+    def spawn(self, work: Callable[[], Coroutine[Any, Any, None]]) -> Callable[[], object] | None:
+        """Starts work in the background, and returns a function that tries to cancel it. Returns None if it cannot."""
 
     def new_waiter(self) -> Waiter: ...
     async def send(self, attempt: Attempt) -> None: ...

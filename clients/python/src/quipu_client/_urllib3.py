@@ -49,8 +49,13 @@ class BlockingTransport:
         pid = os.getpid()
         return self._queues.get(pid) or self._queues.setdefault(pid, Queues(Gates(), Sharer()))
 
-    def spawn(self, work: Callable[[], Coroutine[Any, Any, None]]) -> Callable[[], object]:
-        threading.Thread(target=lambda: finish(work()), name="quipu-client", daemon=True).start()
+    def spawn(self, work: Callable[[], Coroutine[Any, Any, None]]) -> Callable[[], object] | None:
+        try:
+            threading.Thread(target=lambda: finish(work()), name="quipu-client", daemon=True).start()
+        except RuntimeError as error:
+            if str(error).startswith(("can't start new thread", "can't create new thread")):
+                return None  # the interpreter has too many threads, or is exiting
+            raise  # from a signal handler, so the thread may be running
         return lambda: None  # the thread ends with its attempt's deadline
 
     def new_waiter(self) -> _Waiter:
