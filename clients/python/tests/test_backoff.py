@@ -83,7 +83,7 @@ def test_outage_spaces_out_attempts(loop: asyncio.AbstractEventLoop, servers: st
         assert 99 <= cluster.requests <= 101
 
         await cluster.client.with_tenant("other").add("c", timeout=0.003)
-        with pytest.raises(UnavailableError, match=r"never sent.*status 503"):
+        with pytest.raises(UnavailableError, match=r"status 503.*never sent"):
             await cluster.client.add("c", timeout=1e-6)
 
         cluster.down = False

@@ -117,7 +117,7 @@ class Call(Generic[T]):
         """Fails the entries of a call that has ended before its first turn."""
         message = "the call timed out or was canceled, and was never sent"
         if last_failure:
-            message += f": the client was backing off after another call got: {last_failure}"
+            message = f"{last_failure} (seen by another call); this call was never sent, because the client backed off"
         for entry in self.entries:
             if entry.failure is None and entry.result is None:
                 entry.record(Failure(UnavailableError(message)))
