@@ -96,9 +96,11 @@ func (c *usageReportCmd) Run(ctx context.Context, cl *client.Client) error {
 		query.Labels[name] = append(query.Labels[name], value)
 	}
 	report, err := cl.Usage(ctx, query)
-	switch {
-	case err != nil:
+	if err != nil {
 		return err
+	}
+	c.warnOfUnmatchedLabels(&report)
+	switch {
 	case c.CSV:
 		return usage.WriteCSV(os.Stdout, &report, c.By)
 	case c.JSON:
@@ -109,6 +111,23 @@ func (c *usageReportCmd) Run(ctx context.Context, cl *client.Client) error {
 		return explainNoHistory(ctx, cl, report.Name)
 	}
 	return printUsage(&report, usage.Columns(&report, c.By))
+}
+
+// warnOfUnmatchedLabels warns if --by or --label may be misspelled. That is not an error, because a valid label can be
+// absent from a range.
+func (c *usageReportCmd) warnOfUnmatchedLabels(report *quipu.Usage) {
+	const hint = "to see all labels, use --by '*' without --label"
+	if len(report.Rows) == 0 {
+		if len(c.Label) > 0 {
+			fmt.Fprintf(os.Stderr, "quipu: warning: no usage matches --label %q; %s\n", c.Label, hint)
+		}
+		return
+	}
+	for _, column := range usage.Columns(report, c.By) {
+		if !slices.ContainsFunc(report.Rows, func(row quipu.UsageRow) bool { return usage.Cell(&row, column) != "" }) {
+			fmt.Fprintf(os.Stderr, "quipu: warning: no row has the label %q; %s\n", column, hint)
+		}
+	}
 }
 
 const (

@@ -87,3 +87,30 @@ func TestUsageWithoutHistory(t *testing.T) {
 		t.Errorf("got %q, want no hint for a name that has history in another period", got)
 	}
 }
+
+func TestReportWarnsOfUnknownLabels(t *testing.T) {
+	startNode(t)
+	run(t, "event n --label plan=pro --label value=1 --subject ann", 0)
+	run(t, "event n", 0)
+	for flags, want := range map[string]string{
+		"--by plna":                      `no row has the label "plna"`,
+		"--by subject,plan,label:subjct": `no row has the label "subjct"`,
+		"--label plna=pro":               `no usage matches --label ["plna=pro"]`,
+		"--label plan=por --by plan":     `no usage matches --label ["plan=por"]`,
+		"--by subject,label:plan,value":  "",
+		"--by * --label plan=pro":        "",
+	} {
+		for _, format := range []string{"", " --csv", " --json"} {
+			var stderr strings.Builder
+			cmd := quipuCommand(t, "usage report n "+flags+format)
+			cmd.Stderr = &stderr
+			out, err := cmd.Output()
+			if err != nil || strings.Contains(string(out), "warning") {
+				t.Errorf("%s%s: got %q and error %v, want only the report", flags, format, out, err)
+			}
+			if got := stderr.String(); !strings.Contains(got, want) || want == "" && got != "" {
+				t.Errorf("%s%s: got %q on standard error, want %q", flags, format, got, want)
+			}
+		}
+	}
+}
