@@ -96,7 +96,13 @@ func Run(args []string, version string) int {
 	if err != nil && requestedLogFormat(args) == "json" {
 		printFatal("json", err)
 		return exitUsage
-	} else if err != nil {
+	}
+	if err != nil || command.Command() != "serve" { // serve logs them, in a format that its configuration file can set
+		for _, m := range misspelledVariables(parser.Model) {
+			fmt.Fprintf(os.Stderr, "quipu: warning: ignoring the unknown variable %s; did you mean %s?\n", m.name, m.similar)
+		}
+	}
+	if err != nil {
 		parser.Errorf("%s", redactSecrets(err.Error()))
 		fmt.Fprintln(os.Stderr, "see:", helpCommand(err))
 		return exitUsage

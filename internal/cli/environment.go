@@ -1,0 +1,66 @@
+package cli
+
+import (
+	"os"
+	"regexp"
+	"slices"
+	"strings"
+
+	"github.com/alecthomas/kong"
+)
+
+const envPrefix = "QUIPU_"
+
+// kubernetesVariable matches the variables that Kubernetes sets for a Service. For example, a Service named quipu-peer
+// causes QUIPU_PEER_PORT, which resembles QUIPU_PEER_CERT.
+var kubernetesVariable = regexp.MustCompile(`_(SERVICE_HOST|PORT)(_|$)`)
+
+// A misspelling is the name of an environment variable that no command reads, and a similar name that one does read.
+type misspelling struct{ name, similar string }
+
+// misspelledVariables returns the variables whose names are close to that of a flag's variable. It ignores other
+// unknown names, because scripts and tests use the prefix too.
+func misspelledVariables(app *kong.Application) (found []misspelling) {
+	var known []string
+	for _, command := range app.Leaves(false) {
+		for _, flag := range command.Flags {
+			known = append(known, flag.Envs...)
+		}
+	}
+	for _, variable := range os.Environ() {
+		name, _, _ := strings.Cut(variable, "=")
+		upper := strings.ToUpper(name)
+		if !strings.HasPrefix(name, envPrefix) || slices.Contains(known, name) || kubernetesVariable.MatchString(name) {
+			continue
+		}
+		maxEdits := 2
+		if len(name)-len(envPrefix) < 6 {
+			maxEdits = 1 // two edits turn a short word into an unrelated one, such as SEED into PEER
+		}
+		for edits := range maxEdits + 1 {
+			if i := slices.IndexFunc(known, func(k string) bool { return withinEdits(upper, k, edits) }); i >= 0 {
+				found = append(found, misspelling{name, known[i]})
+				break
+			}
+		}
+	}
+	return found
+}
+
+// withinEdits reports whether at most n edits turn a into b. An edit inserts, deletes or replaces a byte, or swaps two
+// adjacent bytes. The cost is exponential in n.
+func withinEdits(a, b string, n int) bool {
+	for a != "" && b != "" && a[0] == b[0] {
+		a, b = a[1:], b[1:]
+	}
+	if a == "" || b == "" {
+		return len(a)+len(b) <= n
+	}
+	if n == 0 {
+		return false
+	}
+	if len(a) > 1 && len(b) > 1 && a[0] == b[1] && a[1] == b[0] && withinEdits(a[2:], b[2:], n-1) {
+		return true
+	}
+	return withinEdits(a[1:], b, n-1) || withinEdits(a, b[1:], n-1) || withinEdits(a[1:], b[1:], n-1)
+}
