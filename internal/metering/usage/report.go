@@ -223,7 +223,7 @@ func (b *builder) add(ctx context.Context, rollup *storedRollup) error {
 // addToRow adds value to a row of the current period. The result is valid until the next call.
 func (b *builder) addToRow(labels string, value quipu.Decimal) (*rowSum, error) {
 	if i, ok := b.sumIndex[labels]; ok {
-		return &b.sums[i], addToSum(&b.sums[i].value, value, b.period.start)
+		return &b.sums[i], addToSum(&b.sums[i].value, value, labels, b.period.start)
 	}
 	i := len(b.sums)
 	b.sumIndex[labels] = i
@@ -231,11 +231,12 @@ func (b *builder) addToRow(labels string, value quipu.Decimal) (*rowSum, error) 
 	return &b.sums[i], b.useForPeriod(entryBytes + len(labels))
 }
 
-// addToSum adds value to the sum of the period with the given start.
-func addToSum(sum *quipu.Decimal, value quipu.Decimal, start time.Time) error {
+// addToSum adds value to the sum of the row with the given labels and start.
+func addToSum(sum *quipu.Decimal, value quipu.Decimal, labels string, start time.Time) error {
 	var ok bool
 	if *sum, ok = sum.Add(value); !ok {
-		message := fmt.Sprintf("the sum for %s overflows; use a shorter step, or more labels in by", formatTime(start))
+		message := fmt.Sprintf("the sum of %s for %s overflows; use a shorter step or more labels in by, "+
+			"or select other series with label", cmp.Or(labels, "the series"), formatTime(start))
 		return &quipu.Error{Code: quipu.CodeOverflow, Message: message}
 	}
 	return nil

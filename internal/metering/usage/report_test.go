@@ -221,6 +221,8 @@ func TestReportErrors(t *testing.T) {
 	} {
 		f.expectError(query, want)
 	}
+	f.acceptAll(add("6", `big{j="x",k="1"}`, "1", nil))
+	f.expectError("name=big&by=k", `the sum of {k="1"} for 2026-03-10T00:00:00Z overflows`)
 	f.expectRows("name=big&label=label:k=2", "2026-03-10T00:00:00Z,1")
 	f.expectRows("name=both&kind=counter", "2026-03-10T00:00:00Z,5")
 	f.expectRows("name=both&kind=set", "2026-03-10T00:00:00Z,1")

@@ -196,7 +196,7 @@ func (it *fieldIterator) splitField(b *builder, field *store.ListEntry, labels s
 func (it *fieldIterator) addPart(b *builder, p part) error {
 	start := it.periods[p.period].start
 	if last := len(b.parts) - 1; last >= 0 && compareParts(b.parts[last], p) == 0 {
-		return addToSum(&b.parts[last].value, p.value, start)
+		return addToSum(&b.parts[last].value, p.value, p.labels, start)
 	}
 	if it.cutoff != nil && compareParts(p, *it.cutoff) > 0 || b.compareToCursor(start, p.labels) < 0 {
 		return nil

@@ -85,7 +85,8 @@ export class Traffic {
       const query = {step: 'total', from: start, to: end, label: `job=${job}`, by: by.join()};
       const observed = await this.#counts(convention, `${metric}_count`, query);
       const counts = fromCounter ? await this.#counts(convention, counter, query) : observed;
-      const durations = hasDurations ? [...observed.map(timedRow), ...await this.#sums(convention, query)] : [];
+      const sums = hasDurations ? await this.#sums(convention, query, [job]) : [];
+      const durations = sums.length ? [...observed.map(timedRow), ...sums] : [];
       const hasRoutes = rows => rows.some(({labels}) => routes.some(name => labels[name]));
       const routeCounts = !hasRoutes(counts) && hasRoutes(observed) ? observed : counts;
       for (const {labels, ...tally} of [...routeCounts, ...durations]) {
@@ -180,8 +181,9 @@ export class Traffic {
       if (range.step !== 'minute') by.push('otel_metric_overflow');
       const query = {...range, by: by.join()};
       const observed = await this.#counts(convention, `${convention.metric}_count`, query);
-      const sums = observed.length ? await this.#sums(convention, {...range, by: 'job'}) : [];
-      const buckets = observed.length ? await this.#buckets(convention, range) : [];
+      const jobs = [...new Set(observed.map(row => row.labels.job ?? ''))];
+      const sums = jobs.length ? await this.#sums(convention, {...range, by: 'job'}, jobs) : [];
+      const buckets = jobs.length ? await this.#buckets(convention, range, jobs) : [];
       const counted = convention.counter ? await this.#counts(convention, convention.counter, query) : [];
       const all = [...observed, ...sums, ...buckets, ...counted.map(row => ({...row, fromCounter: true}))];
       for (const rows of groups(all, row => `${row.start} ${row.labels.job ?? ''}`)) {
@@ -199,25 +201,36 @@ export class Traffic {
     return rows.map(row => ({...row, ...tallyOf(convention, row.labels, parseValue(row.value))}));
   }
 
-  async #sums(convention, query) {
-    try {
-      const rows = await this.#rows(`${convention.metric}_sum`, query);
-      return rows.map(row => ({...row, ms: parseValue(row.value) * convention.unitMs}));
-    } catch (error) {
-      if (error.status !== 409) throw error;
-      return []; // one absurd duration makes a sum overflow, which must not hide the counts
-    }
+  async #sums(convention, query, jobs) {
+    const rows = await this.#rowsWithoutOverflow(`${convention.metric}_sum`, query, jobs);
+    return rows.map(row => ({...row, ms: parseValue(row.value) * convention.unitMs}));
   }
 
-  async #buckets(convention, range) {
+  async #buckets(convention, range, jobs) {
     if (range.step !== 'minute' && range.step !== 'hour') return []; // they have no other rollups
     try {
-      const rows = await this.#rows(`${convention.metric}_bucket`, {...range, by: 'job,le,above'});
+      const rows = await this.#rowsWithoutOverflow(`${convention.metric}_bucket`, {...range, by: 'job,le,above'}, jobs);
       return rows.map(row => ({...row, buckets: [bucketOf(convention, row.labels, parseValue(row.value))]}));
     } catch (error) {
       if (error.status !== 413) throw error;
       return []; // too many buckets must not hide the counts
     }
+  }
+
+  /**
+   * Returns the rows of the jobs whose sums do not overflow. One such sum fails the whole report, so it then
+   * reads each job separately. The latency of an omitted job is shown as unknown.
+   */
+  async #rowsWithoutOverflow(name, query, jobs) {
+    try {
+      return await this.#rows(name, query);
+    } catch (error) {
+      if (error.status !== 409) throw error;
+    }
+    if (jobs.length === 1) return [];
+    const rows = [];
+    for (const job of jobs) rows.push(await this.#rowsWithoutOverflow(name, {...query, label: `job=${job}`}, [job]));
+    return rows.flat();
   }
 
   async #rows(name, query) {
