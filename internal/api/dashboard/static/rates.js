@@ -17,11 +17,18 @@ function addSample(samples, sample, windowMs) {
   while (samples.length > 1 && sample.time - samples[1].time >= windowMs) samples.shift();
 }
 
-/** Returns the change of a series between two samples. A rate limiter's counter may have expired and started again. */
+/**
+ * Returns the change of a series between two samples, or null if it is unknown. A rate limiter's counter may have
+ * expired and started again. A listing does not tell a subtraction from a reset, or from a deletion and a new write.
+ * The change is therefore unknown if the series has moved at least halfway to 0.
+ */
 function change(before, now, elapsedMs) {
   if (!before) return now.value;
   const expired = before.ttlMs && Number(before.ttlMs) <= elapsedMs && now.value < before.value;
-  return expired ? now.value : now.value - before.value;
+  if (expired) return now.value;
+  if (before.value > 0n && 2n * now.value <= before.value) return null;
+  if (before.value < 0n && 2n * now.value >= before.value) return null;
+  return now.value - before.value;
 }
 
 /** The rates of change of the rows on one page. A row is the sum of one or more series. */
@@ -32,13 +39,16 @@ export class CounterRates {
   /**
    * Records a Map from each row to all of its series, as [{name, value, ttlMs}]. The server read them between the
    * times sent and received. A new series has grown from 0. One that is gone does not count as a decrease.
+   * After an unknown change, the row's rate starts over.
    */
   add(rows, sent, received) {
     const changes = new Map();
     const elapsedMs = received - this.#samples.at(-1)?.sent;
     for (const [row, series] of rows) {
       const before = this.#series.get(row);
-      if (before) changes.set(row, series.reduce((sum, now) => sum + change(before.get(now.name), now, elapsedMs), 0n));
+      if (!before) continue;
+      const own = series.map(now => change(before.get(now.name), now, elapsedMs));
+      if (!own.includes(null)) changes.set(row, own.reduce((sum, one) => sum + one, 0n));
     }
     this.#series = new Map([...rows].map(([row, series]) => [row, new Map(series.map(one => [one.name, one]))]));
     addSample(this.#samples, {changes, sent, time: received}, COUNTER_WINDOW_MS);

@@ -100,9 +100,12 @@ for (const [name, samples, want] of [
   ['counts a new series from 0', [{a: 1}, {a: 1, b: 4}], 4],
   ['ignores the loss of a series', [{a: 1, b: 500}, {a: 3}], 2],
   ['counts a series that returns from 0', [{a: 1, b: 500}, {a: 1}, {a: 1, b: 4}], 2],
-  ['falls with a reset', [{a: 500}, {a: 0}], -500],
   ['is unknown after a sample without a total', [{a: 1}, null, {a: 900}], null],
   ['starts again after such a sample', [{a: 1}, null, {a: 900}, {a: 905}], 5],
+  ['is unknown right after a reset', [{a: 100}, {a: 110}, {a: 0}], null],
+  ['starts over after a series is recreated', [{a: 100, b: 1}, {a: 3, b: 2}, {a: 5, b: 3}], 3],
+  ['starts over after a negative series is reset', [{a: -100}, {a: 0}, {a: -2}], -2],
+  ['is negative during a gradual decrease', [{a: 100}, {a: 90}, {a: 80}], -10],
   ['spreads an export over a minute', Array.from({length: 100}, (_, i) => ({a: i < 50 ? 0 : 120})), 2],
 ]) {
   test(`the rate of a metric ${name}`, () => {
