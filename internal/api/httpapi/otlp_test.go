@@ -6,6 +6,7 @@ import (
 	"context"
 	"fmt"
 	"net/http"
+	"net/http/httptest"
 	"net/url"
 	"strings"
 	"testing"
@@ -208,6 +209,29 @@ func TestOTLPRateLimit(t *testing.T) {
 		code, body, header := doRequest(s.Handler(), "POST", otlpPath, manyGauges)
 		if code != want || code == 429 && len(header.Get("Retry-After")) != 4 {
 			t.Errorf("got %d %s %v, want %d", code, body, header, want)
+		}
+	}
+}
+
+// TestOTLPOtherSignals checks that traces and logs are rejected, although other unknown fields are ignored.
+func TestOTLPOtherSignals(t *testing.T) {
+	h := newTestHandler(t)
+	for body, want := range map[string]int{
+		`{"resourceSpans":[{"scopeSpans":[]}]}`:      400,
+		`{"resource_spans":[{}]}`:                    400,
+		`{"resourceMetrics":[],"resourceLogs":[{}]}`: 400,
+		`{"resource_logs":[{}]}`:                     400,
+		`{"resourceProfiles":[{}]}`:                  400,
+		`{}`:                                         200,
+		`{"resourceMetrics":[]}`:                     200,
+		`{"later":{"resourceSpans":[{}]}}`:           200,
+		`{"resourceMetrics":[{"resourceLogs":[]}]}`:  200,
+	} {
+		r, w := httptest.NewRequest("POST", otlpPath, strings.NewReader(body)), httptest.NewRecorder()
+		r.Header.Set("Content-Type", "application/json")
+		h.ServeHTTP(w, r)
+		if got := w.Body.String(); w.Code != want || strings.Contains(got, "accepts only metrics") != (want == 400) {
+			t.Errorf("%s: got %d %s, want %d", body, w.Code, got, want)
 		}
 	}
 }

@@ -14,6 +14,7 @@ import (
 	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/auth"
 	"github.com/quipudb/quipu/internal/limit"
+	"github.com/quipudb/quipu/internal/metering/otlp"
 	"github.com/quipudb/quipu/internal/metering/quota"
 	"github.com/quipudb/quipu/internal/metering/usage"
 )
@@ -244,8 +245,7 @@ func unmatchedProblem(w http.ResponseWriter, r *http.Request, mux *http.ServeMux
 	if allowed == nil {
 		detail := "no route for " + r.URL.EscapedPath()
 		if r.URL.Path == "/v1/traces" || r.URL.Path == "/v1/logs" || isGRPC(r) {
-			detail += ": Quipu accepts only metrics; set OTEL_TRACES_EXPORTER=none and OTEL_LOGS_EXPORTER=none, " +
-				"or point only OTEL_EXPORTER_OTLP_METRICS_ENDPOINT at Quipu"
+			detail += ": " + otlp.OnlyMetrics
 		} else {
 			detail += "; GET /openapi.json describes all routes"
 		}

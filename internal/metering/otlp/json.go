@@ -20,6 +20,16 @@ import (
 // requestDescriptor has the same fields as an ExportMetricsServiceRequest, whose package depends on gRPC.
 var requestDescriptor = new(metricspb.MetricsData).ProtoReflect().Descriptor()
 
+// otherSignals holds the top-level fields of the requests for traces, logs and profiles. If they were ignored like
+// other unknown fields, a sender with the wrong endpoint would see its exports succeed.
+var otherSignals = []string{
+	"resourceSpans", "resource_spans", "resourceLogs", "resource_logs", "resourceProfiles", "resource_profiles",
+}
+
+// OnlyMetrics tells a sender of traces or logs how to correct its settings.
+const OnlyMetrics = "Quipu accepts only metrics; set OTEL_TRACES_EXPORTER=none and OTEL_LOGS_EXPORTER=none, " +
+	"or point only OTEL_EXPORTER_OTLP_METRICS_ENDPOINT at Quipu"
+
 // measureJSON estimates the memory to translate and decode body. Each element of a list follows "[" or ",".
 func measureJSON(body []byte) (int, error) {
 	size := 4 * len(body) // a string is unescaped, copied, translated and decoded
@@ -71,6 +81,8 @@ func appendMessage(out []byte, d *jsontext.Decoder, message protoreflect.Message
 			field = message.Fields().ByTextName(text)
 		}
 		switch {
+		case depth == 0 && slices.Contains(otherSignals, text):
+			err = fmt.Errorf("found %s: %s", text, OnlyMetrics)
 		case field == nil, d.PeekKind() == 'n', field.Name() == "exemplars": // exemplars are unused, and have IDs in hex
 			err = d.SkipValue()
 		case field.IsList():
