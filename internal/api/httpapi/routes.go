@@ -167,7 +167,7 @@ func (s *Server) newHandler(table []route) http.Handler {
 		uncounted[pattern] = r.monitoring
 	}
 	reject := func(w http.ResponseWriter, r *http.Request) error {
-		if r.URL.Path == "/docs" { // where many frameworks describe their API
+		if r.URL.Path == "/docs" || r.URL.Path == "/docs/" { // where many frameworks describe their API
 			w.Header().Set("Location", "/openapi.json")
 			w.WriteHeader(http.StatusFound)
 			return nil
@@ -214,7 +214,7 @@ func serveSlashName(w http.ResponseWriter, r *http.Request, mux *http.ServeMux) 
 // tenant.
 func requireCleanPath(next http.Handler) http.Handler {
 	return handlerFunc(func(w http.ResponseWriter, r *http.Request) error {
-		if p := r.URL.EscapedPath(); p != "" && p != pprofIndex && path.Clean(p) != p {
+		if p := r.URL.EscapedPath(); p != "" && p != pprofIndex && p != "/docs/" && path.Clean(p) != p {
 			return quipu.Invalid("path", `must not contain empty, "." or ".." segments; encode the dots of such a name as %%2E`)
 		}
 		// If a path has a character that should have been encoded, net/url also decodes %2F into a separator.
