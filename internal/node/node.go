@@ -94,7 +94,8 @@ type Node struct {
 
 // New validates cfg, binds the listen addresses and opens the store, which recovers the data
 // directory. New blocks until the node has joined its cluster or reached its database, or ctx is done.
-// While the store is opening, the HTTP port reports the node as live but not ready.
+// While the store is opening, the HTTP port reports the node as live but not ready, and the RESP port
+// replies with an error.
 func New(ctx context.Context, cfg Config) (*Node, error) {
 	if err := cfg.validate(); err != nil {
 		return nil, configError{err}
@@ -156,7 +157,9 @@ func (n *Node) open(ctx context.Context) (err error) {
 		ConnectionBytes: parts.Connections, LargeBytes: parts.LargeRequests, Wait: n.cfg.Deadline,
 	})
 	n.startup = serveStartup(n.httpListener, n.memory, n.tls)
+	stopRejecting := rejectRESP(n.respListener, n.tls)
 	err = n.openStore(ctx)
+	stopRejecting()
 	n.startup.stop(n.httpListener)
 	if err != nil {
 		return err

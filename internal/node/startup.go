@@ -13,6 +13,7 @@ import (
 
 	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/api/httpapi"
+	"github.com/quipudb/quipu/internal/api/respapi"
 	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/limit/budget"
 )
@@ -60,6 +61,22 @@ func (s *startupServer) stop(l net.Listener) {
 	defer cancel()
 	_ = s.server.Shutdown(ctx) // a slow probe must not fail the start
 	<-s.done
+}
+
+// rejectRESP rejects the connections to l until stop is called, which leaves l open for the RESP server. They
+// would otherwise wait in the accept queue for as long as the node waits.
+func rejectRESP(l net.Listener, tlsConfig *tls.Config) (stop func()) {
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		respapi.RejectWhileStarting(borrowedListener{l}, tlsConfig)
+	}()
+	return func() {
+		d := l.(deadliner)
+		d.SetDeadline(time.Now()) // interrupts Accept
+		<-done
+		d.SetDeadline(time.Time{})
+	}
 }
 
 // reportWait makes /readyz say why the node is not starting. The startup server checks no tokens, so it

@@ -41,7 +41,7 @@ func planProxyLine(d *dispatcher, words [][]byte) {
 // proxiedConn checks and skips a load balancer's line that precedes the TLS handshake, if there is one.
 type proxiedConn struct {
 	net.Conn
-	server *Server
+	server *Server       // nil while the node is starting, which skips the check
 	input  *bufio.Reader // nil before the first read
 }
 
@@ -60,7 +60,7 @@ func (c *proxiedConn) skipProxyLine() error {
 		return err
 	}
 	line, err := c.input.ReadSlice('\n')
-	if err != nil {
+	if err != nil || c.server == nil {
 		return err
 	}
 	return c.server.checkProxyLine(line, c.RemoteAddr().String())
