@@ -1,7 +1,10 @@
 package wal
 
 import (
+	"errors"
 	"fmt"
+	"io/fs"
+	"os"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
@@ -55,6 +58,40 @@ func (f syncFile) WriteDurable(p []byte, off int64) error {
 }
 
 func (f syncFile) Method() string { return "write+sync" }
+
+// OpenDurable opens a file whose writes also fail if it no longer has this name.
+func (fs *diskFS) OpenDurable(name string) (File, error) {
+	f, err := openDiskFile(name)
+	if err != nil {
+		return nil, err
+	}
+	info, err := os.Stat(name)
+	if err != nil {
+		f.Close()
+		return nil, err
+	}
+	return namedFile{f, name, info}, nil
+}
+
+// namedFile checks after each write that its name still refers to it. The operating system accepts writes to an
+// open file that was deleted or moved, but a restart would not find them.
+type namedFile struct {
+	File
+	name string
+	info fs.FileInfo
+}
+
+func (f namedFile) WriteDurable(p []byte, off int64) error {
+	if err := f.File.WriteDurable(p, off); err != nil {
+		return err
+	}
+	info, err := os.Stat(f.name)
+	if errors.Is(err, fs.ErrNotExist) || err == nil && !os.SameFile(info, f.info) {
+		const reason = "the file or its directory was deleted, moved or replaced while the node was running"
+		return &CorruptionError{File: f.name, Offset: off, Reason: reason}
+	}
+	return err
+}
 
 // SyncDir makes the creations, renames and removals in a directory durable.
 func SyncDir(fsys vfs.FS, dir string) error {

@@ -19,7 +19,7 @@ var disk FS = &diskFS{vfs.Default}
 // it falls back to pwrite and fdatasync.
 func DiskFS() FS { return disk }
 
-func (fs *diskFS) OpenDurable(name string) (File, error) {
+func openDiskFile(name string) (File, error) {
 	fd, err := unix.Open(name, unix.O_RDWR|unix.O_DIRECT|unix.O_DSYNC|unix.O_CLOEXEC, 0)
 	direct := err == nil
 	if !direct {

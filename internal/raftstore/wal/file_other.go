@@ -8,12 +8,14 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
-var disk FS = &diskFS{VFS(vfs.Default)}
+var disk FS = &diskFS{vfs.Default}
 
-type diskFS struct{ FS }
+type diskFS struct{ vfs.FS }
 
 // DiskFS returns the operating system's file system. A durable write is a write followed by a sync.
 func DiskFS() FS { return disk }
+
+func openDiskFile(name string) (File, error) { return VFS(vfs.Default).OpenDurable(name) }
 
 func setDirect(uintptr, bool) error { return errors.ErrUnsupported }
 
