@@ -156,6 +156,9 @@ func TestUpgradeOfCluster(t *testing.T) {
 		m.restart(t)
 	}
 	defer stopAll(nodes)
+	for _, m := range nodes {
+		poll.UntilNoError(t, "the restart", m.Ready)
+	}
 
 	old := follower(t, nodes)
 	announce(t, nodes, old, oldVersion)
