@@ -94,6 +94,10 @@ func TestOutageSpacesOutAttempts(t *testing.T) {
 				b.Errorf("another tenant got %v after %v", err, time.Since(start))
 			}
 
+			for range 100 { // writes have their own backoff
+				b.calls.Go(func() { b.client.SetTimeZone(b.Context(), "UTC") })
+			}
+			time.Sleep(time.Second + probeInterval/2)
 			ctx, cancel := context.WithTimeout(b.Context(), time.Microsecond)
 			defer cancel()
 			_, err := b.client.Add(ctx, "n", 1)
