@@ -7,12 +7,13 @@ builds:
     goos: [linux, darwin]
     goarch: [amd64, arm64]
     ldflags: ["-s -w -X main.version={{ .Version }}"]
+    mod_timestamp: "{{ .CommitTimestamp }}"
     flags: [-buildvcs=false] # Go's own stamp depends on the clone's tags and untracked files
 
 archives:
   - formats: [tar.gz]
     # An archive must not depend on who built it, or when.
-    builds_info: {owner: root, group: root, mode: 0755, mtime: "{{ .CommitDate }}"}
+    builds_info: {owner: root, group: root, mode: 0755}
     files:
       - {src: LICENSE, info: &text {owner: root, group: root, mode: 0644, mtime: "{{ .CommitDate }}"}}
       - {src: README.md, info: *text}

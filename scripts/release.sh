@@ -20,6 +20,7 @@ scripts/python.sh -m build --no-isolation --outdir "$dist" clients/python
 	cd clients/typescript
 	rm -rf dist # the compiler keeps the output of deleted source files
 	npm ci --ignore-scripts --no-audit --no-fund
+	chmod a+r LICENSE README.md package.json # npm keeps the modes, which depend on the umask of the clone
 	npm pack --loglevel warn --pack-destination "$dist"
 )
 
