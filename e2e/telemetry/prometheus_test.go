@@ -90,7 +90,7 @@ func TestExportedMetrics(t *testing.T) {
 		t.Fatal(err)
 	}
 	promtool(t, metrics, "check", "metrics")
-	tableMetrics := e2e.NewBigtable(t).StartCluster(t, 1, 1).Nodes[0].WaitForSamples("quipu_shard_commits_total.*")
+	tableMetrics := e2e.NewPostgres(t).StartCluster(t, 1, 1).Nodes[0].WaitForSamples("quipu_shard_commits_total.*")
 	promtool(t, tableMetrics, "check", "metrics")
 	metrics += tableMetrics
 
