@@ -117,7 +117,7 @@ test('an outage spaces out the attempts of its tenant, until one is answered', a
   };
   const { quipu, advance } = connect(t, [], { fetch });
   let succeeded = 0;
-  times(400, () => quipu.timeZone().then(() => succeeded++));
+  times(400, () => quipu.setTimeZone('UTC').then(() => succeeded++));
   await advance(150);
   requests = 0;
   await advance(2000);
