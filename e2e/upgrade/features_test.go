@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"net/http"
 	"os"
+	"slices"
 	"strings"
 	"time"
 
@@ -529,8 +530,9 @@ var accessLog = feature{
 			v.errorf("%v", err)
 		}
 		v.untilAnswered(func(node int) error {
-			server := v.client.nodes[node].HTTPAddr
-			_, err := try(v.client.importer.quipu("import", v.logFile, "--server", server, "--tenant", v.name))
+			// The importer needs the other addresses too, or it would wait for a node that a stage keeps down.
+			servers := e2e.ServerURLs(slices.Concat(v.client.nodes[node:], v.client.nodes[:node]))
+			_, err := try(v.client.importer.quipu("import", v.logFile, "--server", servers, "--tenant", v.name))
 			return err
 		})
 	},
