@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	"github.com/quipudb/quipu/clients/go/quipu"
+	"github.com/quipudb/quipu/internal/invariants"
 	"github.com/quipudb/quipu/internal/limit"
 )
 
@@ -47,7 +48,13 @@ func (t *transaction) settle(req *Request) Reply {
 		parts = append(parts, part)
 		periods = append(periods, p)
 	}
-	splitSettlement(parts, periods, t.updateLimits(req, parts, periods), rankParts(req, parts))
+	ranks := rankParts(req, parts)
+	splitSettlement(parts, periods, t.updateLimits(req, parts, periods), ranks)
+	if invariants.Enabled && req.DefaultAmount != nil { // a settlement of tiers has one
+		checkShares(*req.DefaultAmount, len(parts), func(i int) (int, quipu.Decimal) {
+			return ranks[i], parts[i].SettledShare
+		})
+	}
 
 	for i, part := range parts {
 		p := &periods[i]

@@ -30,23 +30,7 @@
 //   - A node is partitioned once it has known no leader for half of Config.Deadline.
 //   - To drive the pipeline is to run its stages on the calling goroutine.
 //
-// # Invariants
-//
-//  1. An entry is not applied, visible or acknowledged to a client until it is durable on a majority
-//     of the voters and on this node.
-//  2. Entries are applied once, in log order. The ledger applies each sequence number once, and only
-//     after its predecessor.
-//  3. A sequence number is never reused for different content. The batch is resent until this node
-//     has applied it. Until then, the ledger can cache its results.
-//  4. The log is truncated only up to the index of the last durable checkpoint.
-//  5. Nothing is written after a failed log write. In-flight batches complete with an unknown outcome
-//     and the process exits (Config.Fatal). The next start runs normal recovery. A write that is
-//     rejected for lack of space has changed nothing, so it is retried instead.
-//  6. A node deletes its state only after the state that replaces it is durable and verified.
-//  7. A node that may have lost an acknowledged entry never votes again under the same Raft ID.
-//  8. Delivering peer messages and ticks never waits for the disk, except while a snapshot is installed.
-//  9. A node's term never falls, and it votes at most once per term. Both are durable before it responds.
-//  10. A linearizable read waits for every entry that was committed before the read began.
+// ARCHITECTURE.md lists the invariants.
 //
 // # Layers
 //

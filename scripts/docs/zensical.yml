@@ -11,6 +11,7 @@ theme:
 # The pages are also read on GitHub, so enable only syntax that it has, and generate the same anchors.
 markdown_extensions:
   - tables
+  - sane_lists
   - pymdownx.highlight
   - pymdownx.magiclink
   - pymdownx.superfences

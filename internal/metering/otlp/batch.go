@@ -13,6 +13,7 @@ import (
 	"github.com/cespare/xxhash/v2"
 
 	"github.com/quipudb/quipu/clients/go/quipu"
+	"github.com/quipudb/quipu/internal/invariants"
 	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/metering"
 	"github.com/quipudb/quipu/internal/store"
@@ -458,6 +459,9 @@ func (b *batch) commit(ctx context.Context) error {
 	watches := append(b.watches, b.watchHorizon())
 	if b.calendar.Fixed {
 		watches = append(watches, b.calendar.Watch())
+	}
+	if invariants.Enabled {
+		b.checkGroup(watches)
 	}
 	results, err := metering.Commit(ctx, b.cfg.Backend, b.ops, watches...)
 	for i := 0; err != nil && i < len(results); i++ {

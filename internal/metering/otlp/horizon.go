@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/quipudb/quipu/clients/go/quipu"
+	"github.com/quipudb/quipu/internal/invariants"
 	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/metering"
 	"github.com/quipudb/quipu/internal/naming"
@@ -118,9 +119,13 @@ func (b *batch) sweep(ctx context.Context) error {
 	if err == nil && len(ops) == 0 {
 		ops, err = b.sweepStreams(ctx)
 	}
-	if err == nil {
-		_, err = metering.Commit(ctx, b.cfg.Backend, ops, b.watchHorizon())
+	if err != nil {
+		return err
 	}
+	if invariants.Enabled {
+		b.checkSweep(ops)
+	}
+	_, err = metering.Commit(ctx, b.cfg.Backend, ops, b.watchHorizon())
 	return err
 }
 

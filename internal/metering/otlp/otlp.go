@@ -22,16 +22,11 @@
 //	o/d/TIME     the set of the hashes of the delta points in the time slice that starts at TIME, and of the series that
 //	             started in it
 //
-// All times are Unix nanoseconds. These invariants prevent a double count:
+// All times are Unix nanoseconds.
 //
-//  1. An increment and the state that records it are in one atomic group, with a precondition on that state.
-//  2. Every group watches the horizon, and holds no point older than the horizon.
-//  3. The horizon never decreases. State is deleted only if it is older than the stored horizon, never by an expiry.
-//  4. A stream without state counts in full only if it started at or after the horizon or its
-//     sender's cutoff, so it never had state.
-//
-// The one exception to invariant 3 follows a rewind of log time. See horizonOps. The records of services do expire, but
-// no count depends on them.
+// ARCHITECTURE.md lists the invariants that prevent a double count. They rely on a horizon that never decreases, except
+// after a rewind of log time; see horizonOps. A stream cannot have had state if it started at or after the horizon or
+// its sender's cutoff. The records of services do expire, but no count depends on them.
 package otlp
 
 import (

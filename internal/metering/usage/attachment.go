@@ -10,6 +10,7 @@ import (
 	"github.com/cespare/xxhash/v2"
 
 	"github.com/quipudb/quipu/clients/go/quipu"
+	"github.com/quipudb/quipu/internal/invariants"
 	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/metering"
 	"github.com/quipudb/quipu/internal/pool"
@@ -134,6 +135,9 @@ func (a *Attachment) buildGroup() {
 		g.addTally(tally)
 	}
 	a.addExpiry(g)
+	if invariants.Enabled {
+		a.checkGroup(g, a.allEvents())
+	}
 }
 
 // Explain takes the results of the operations from Prepare, after the store has rejected their group. If the group was

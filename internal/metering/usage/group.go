@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/quipudb/quipu/clients/go/quipu"
+	"github.com/quipudb/quipu/internal/invariants"
 	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/metering"
 	"github.com/quipudb/quipu/internal/store"
@@ -73,6 +74,9 @@ func (r *request) newGroup(events []int) *group {
 	r.addRecords(g)
 	r.addExpiry(g)
 	g.addTally(tally)
+	if invariants.Enabled {
+		r.checkGroup(g, g.events)
+	}
 	return g
 }
 

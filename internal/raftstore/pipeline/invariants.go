@@ -11,7 +11,7 @@ import (
 	"github.com/quipudb/quipu/internal/store"
 )
 
-// These checks run only if invariants.Enabled. Package raftstore numbers the invariants.
+// These checks run only if invariants.Enabled.
 
 // checkDurable checks that the log holds entries, which are about to be applied or acknowledged.
 func checkDurable(log *wal.Log, entries []*raftpb.Entry) {

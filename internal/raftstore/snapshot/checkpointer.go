@@ -10,7 +10,6 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/quipudb/quipu/internal/background"
-	"github.com/quipudb/quipu/internal/invariants"
 	"github.com/quipudb/quipu/internal/ledger"
 	"github.com/quipudb/quipu/internal/raftstore/cluster"
 	"github.com/quipudb/quipu/internal/raftstore/replica"
@@ -250,8 +249,9 @@ func (c *Checkpointer) truncateLog(state replica.State, index, term uint64) (err
 			return fmt.Errorf("truncate log at index %d: %w", index, err)
 		}
 	}
-	if invariants.Enabled {
-		checkCovered(state.Ledger, index)
+	if err := checkCovered(state.Ledger, index); err != nil {
+		c.Lifecycle.Fail(err)
+		return err
 	}
 	if err := log.Truncate(index, term); err != nil {
 		return fmt.Errorf("truncate log at index %d: %w", index, err)

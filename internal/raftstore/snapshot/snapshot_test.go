@@ -1,11 +1,14 @@
 package snapshot
 
 import (
+	"errors"
 	"testing"
 	"time"
 
+	"github.com/quipudb/quipu/internal/invariants"
 	"github.com/quipudb/quipu/internal/raftstore/replica"
 	"github.com/quipudb/quipu/internal/raftstore/replica/replicatest"
+	"github.com/quipudb/quipu/internal/raftstore/wal"
 	"github.com/quipudb/quipu/internal/testutil/poll"
 )
 
@@ -59,5 +62,21 @@ func TestExhaustiveRounds(t *testing.T) {
 		if reclaim.exhaustive != want {
 			t.Errorf("round %d: got exhaustive = %v, want %v", round, reclaim.exhaustive, want)
 		}
+	}
+}
+
+func TestTruncationBeyondCheckpointStopsNode(t *testing.T) {
+	var fatal error
+	e, r := openReplica(t, replica.Config{Fatal: func(err error) { fatal = err }})
+	state := r.Current()
+	if err := state.Log.Append(wal.State{Term: 1}, []wal.Entry{{Term: 1, Index: 1}}); err != nil {
+		t.Fatal(err)
+	}
+	err := (&Checkpointer{Env: e, replica: r}).truncateLog(state, 1, 1)
+	if !errors.Is(err, invariants.ErrViolated) || !errors.Is(fatal, invariants.ErrViolated) {
+		t.Errorf("got error %v and fatal error %v, want violations", err, fatal)
+	}
+	if got := state.Log.FirstIndex(); got != 1 {
+		t.Errorf("got a log that starts at entry %d, want 1", got)
 	}
 }

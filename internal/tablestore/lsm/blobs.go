@@ -16,6 +16,7 @@ import (
 	"golang.org/x/sync/semaphore"
 
 	"github.com/quipudb/quipu/internal/background"
+	"github.com/quipudb/quipu/internal/invariants"
 	"github.com/quipudb/quipu/internal/tablestore/ring"
 	"github.com/quipudb/quipu/internal/tablestore/table"
 )
@@ -60,10 +61,11 @@ type blobStore struct {
 	head     headState
 	orphans  []table.BlobID // the predecessor's reservation, until it is deleted; guarded by headLock
 
-	mu     sync.Mutex
-	last   uint64          // the number of this owner's newest blob
-	root   Root            // as committed
-	tables map[string]Blob // by path
+	mu         sync.Mutex
+	last       uint64          // the number of this owner's newest blob
+	root       Root            // as committed
+	rootTables map[string]Blob // the sstables of root; never modified
+	tables     map[string]Blob // by path
 	// unused holds the blobs that are not in tables. Each value is the number of this owner's first root that
 	// cannot need the blob, or 0 if the root of the takeover did not.
 	unused map[table.BlobID]uint64
@@ -89,6 +91,7 @@ func (b *blobStore) takeOver(c ring.Checkpoint) (contents *rootContents, err err
 	if contents, err = b.readRoot(b.root); err != nil {
 		return nil, err
 	}
+	b.rootTables = contents.Tables
 	maps.Copy(b.tables, contents.Tables)
 	for _, id := range contents.Unused {
 		b.unused[id] = 0
@@ -103,6 +106,16 @@ func (b *blobStore) takeOver(c ring.Checkpoint) (contents *rootContents, err err
 // id returns the ID of this owner's blob with the given number.
 func (b *blobStore) id(number uint64) table.BlobID {
 	return table.BlobID{Shard: uint16(b.cfg.Shard), Epoch: b.cfg.Fence.Epoch, Token: b.cfg.Fence.Token, Number: number}
+}
+
+// nextID returns the ID for a new blob. b.mu must be held.
+func (b *blobStore) nextID() table.BlobID {
+	b.last++
+	id := b.id(b.last)
+	if invariants.Enabled {
+		b.checkNewName(id)
+	}
+	return id
 }
 
 // number returns the number of one of this owner's blobs, or 0 for the blob of an earlier owner.
@@ -168,6 +181,9 @@ func (b *blobStore) upload(id table.BlobID, data []byte) error {
 }
 
 func (b *blobStore) delete(ids []table.BlobID) error {
+	if err := b.checkUnneeded(ids); err != nil {
+		b.stop(err)
+	}
 	var group errgroup.Group
 	group.SetLimit(deleteConcurrency)
 	for _, id := range ids {
@@ -220,14 +236,20 @@ func (b *blobStore) reserve(id table.BlobID) error {
 	})
 }
 
-// setRoot commits an uploaded root.
-func (b *blobStore) setRoot(root Root, offset uint64) error {
-	if err := b.withHead(func() error { return b.commit(headState{root, b.head.Reserved}, offset) }); err != nil {
+// setRoot commits an uploaded root, which lists the given sstables.
+func (b *blobStore) setRoot(root Root, tables map[string]Blob, offset uint64) error {
+	err := b.withHead(func() error {
+		if invariants.Enabled {
+			b.checkReserved(root)
+		}
+		return b.commit(headState{root, b.head.Reserved}, offset)
+	})
+	if err != nil {
 		return err
 	}
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.root = root
+	b.root, b.rootTables = root, tables
 	b.collectDue.Notify()
 	return nil
 }
@@ -237,20 +259,19 @@ func (b *blobStore) setRoot(root Root, offset uint64) error {
 func (b *blobStore) capture(root *rootContents, files func() (map[string][]byte, error)) (id table.BlobID, err error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.last++
+	id = b.nextID()
 	if b.root != (Root{}) {
 		b.unused[b.root.ID] = b.last
 	}
 	root.Tables, root.Unused = maps.Clone(b.tables), slices.Collect(maps.Keys(b.unused))
 	root.Files, err = files()
-	return b.id(b.last), err
+	return id, err
 }
 
 // addTable uploads an sstable.
 func (b *blobStore) addTable(path string, data []byte) error {
 	b.mu.Lock()
-	b.last++
-	id := b.id(b.last)
+	id := b.nextID()
 	b.unused[id] = uploading
 	b.mu.Unlock()
 	if err := b.upload(id, data); err != nil {

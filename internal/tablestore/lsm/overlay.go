@@ -10,6 +10,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/batchrepr"
 	"github.com/tidwall/btree"
 
+	"github.com/quipudb/quipu/internal/invariants"
 	"github.com/quipudb/quipu/internal/ledger/kv"
 )
 
@@ -83,6 +84,9 @@ func (s *Store) Apply(record []byte, end uint64) error {
 	record = bytes.Clone(record) // also drops the spare capacity
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	if invariants.Enabled {
+		s.active.checkRecord(record, end)
+	}
 	s.active.end, s.active.expired = end, nil
 	return s.add(record)
 }

@@ -88,6 +88,9 @@ func decodeRootContents(blob []byte) (*rootContents, error) {
 
 // commitRoot uploads the current state of Pebble, which holds the records up to offset, and then names it in the head.
 func (s *Store) commitRoot(offset uint64) error {
+	if err := s.checkFlushed(offset); err != nil {
+		return err
+	}
 	contents := rootContents{PurgedAt: s.purgedAt.Load()}
 	id, err := s.blobs.capture(&contents, s.fs.syncedFiles)
 	if err != nil {
@@ -101,7 +104,7 @@ func (s *Store) commitRoot(offset uint64) error {
 	if err := s.blobs.upload(id, data); err != nil {
 		return err
 	}
-	return s.blobs.setRoot(Root{Blob{id, int64(len(data))}, xxhash.Sum64(data)}, offset)
+	return s.blobs.setRoot(Root{Blob{id, int64(len(data))}, xxhash.Sum64(data)}, contents.Tables, offset)
 }
 
 // PinDuration is how long Snapshot and KeepSnapshot prevent the deletion of a root's blobs.

@@ -199,6 +199,9 @@ func (r *Ring) update(ctx context.Context, u table.Update) error {
 	if writer := binary.BigEndian.Uint64(r.fence.Token[:]); len(u.Slots) > 0 && next.timeline.Last().Writer != writer {
 		next.timeline = next.timeline.With(timeline.Span{Start: r.state.end, Writer: writer}, maxTimelineSpans)
 	}
+	if err := r.checkNext(next); err != nil {
+		return err
+	}
 	u.State = next.encode()
 	nextFence := r.fence
 	nextFence.Version++

@@ -10,6 +10,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/quipudb/quipu/internal/invariants"
 	"github.com/quipudb/quipu/internal/tablestore/table"
 	"github.com/quipudb/quipu/internal/tablestore/table/tabletest"
 	"github.com/quipudb/quipu/internal/testutil/mutant"
@@ -115,6 +116,19 @@ func TestReplayAcrossWraparound(t *testing.T) {
 			f.Error("an oversized record was accepted")
 		}
 	})
+}
+
+func TestImpossibleCheckpointKeepsRecords(t *testing.T) {
+	for _, offset := range []uint64{0, 3} {
+		run(t, func(f *fixture) {
+			r := f.acquire()
+			r.SetCheckpoint(f.append(r, "flushed"))
+			f.append(r, "unflushed")
+			r.SetCheckpoint(Checkpoint{Offset: offset})
+			f.expectError(r.Append(f.Context(), []byte("rejected")), invariants.ErrViolated)
+			f.expectRecords("unflushed")
+		})
+	}
 }
 
 func TestFullRing(t *testing.T) {

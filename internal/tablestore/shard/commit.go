@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/quipudb/quipu/internal/invariants"
 	"github.com/quipudb/quipu/internal/ledger"
 	"github.com/quipudb/quipu/internal/store"
 )
@@ -51,6 +52,7 @@ func (s *Shard) runCommitter() {
 
 // cycle commits the entries and completes all requests. If it returns an error, it has stopped the Shard.
 func (c *committer) cycle(entries, barriers []*request) error {
+	commitsBefore := c.storage.commits.Load()
 	var err error
 	if len(entries) > 0 {
 		if release, prepareErr := c.prepare(entries); prepareErr != nil {
@@ -71,6 +73,9 @@ func (c *committer) cycle(entries, barriers []*request) error {
 		reply(entries, fmt.Errorf("commit to shard %d: %w", c.cfg.Shard, err))
 		reply(barriers, ErrNotOwner)
 		return err
+	}
+	if invariants.Enabled {
+		c.checkCommitted(c.storage.commits.Load() - commitsBefore)
 	}
 	for _, r := range entries {
 		switch {

@@ -3,12 +3,14 @@ package shard
 import (
 	"context"
 	"crypto/rand"
+	"errors"
 	"slices"
 	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/quipudb/quipu/clients/go/quipu"
+	"github.com/quipudb/quipu/internal/invariants"
 	"github.com/quipudb/quipu/internal/ledger"
 	"github.com/quipudb/quipu/internal/store"
 	"github.com/quipudb/quipu/internal/tablestore/lsm"
@@ -77,10 +79,16 @@ func tryAcquire(t testing.TB, cfg Config) (*Shard, error) {
 		return nil, err
 	}
 	s, err := Acquire(t.Context(), cfg, head.Epoch)
-	if err == nil {
-		t.Cleanup(s.Close)
+	if err != nil {
+		return nil, err
 	}
-	return s, err
+	t.Cleanup(func() {
+		s.Close()
+		if errors.Is(s.Err(), invariants.ErrViolated) { // the test may have taken it for one of its faults
+			t.Error(s.Err())
+		}
+	})
+	return s, nil
 }
 
 func acquire(t testing.TB, cfg Config) *Shard {

@@ -13,6 +13,7 @@ import (
 
 	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/background"
+	"github.com/quipudb/quipu/internal/invariants"
 	"github.com/quipudb/quipu/internal/ledger"
 	"github.com/quipudb/quipu/internal/pool"
 	"github.com/quipudb/quipu/internal/raftstore"
@@ -239,6 +240,8 @@ func (p *process) fatal(err error) {
 	s.logf("%s exiting: %v", n.name, err)
 	restart := func() { s.after(s.between(time.Millisecond, time.Second), n.start) }
 	switch {
+	case errors.Is(err, invariants.ErrViolated):
+		s.fail("%s: %v", n.name, err)
 	case errors.Is(err, raftstore.ErrRepairable) && (n.damaged || n.hadReadErrors && errors.Is(err, errDisk)):
 		restart = func() {
 			n.start()
