@@ -110,7 +110,8 @@ func (r *request) checkAmounts(g *group, events []int) {
 	}
 	for c, amount := range missing {
 		if amount.Sign() != 0 {
-			panic(fmt.Sprintf("metering: invariant 5: counter %+v gets %s less than its events have", c, amount.RatString()))
+			panic(fmt.Sprintf("metering: invariant 5: the events and the adds of %q differ by %s (step %d, start %v)",
+				c.series, amount.RatString(), c.step, c.start))
 		}
 	}
 }
