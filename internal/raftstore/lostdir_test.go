@@ -38,8 +38,8 @@ func TestLostDataDirectory(t *testing.T) {
 			}
 			poll.Until(t, "the store to fail", func() bool { return s.Err() != nil })
 			err := s.Ready()
-			if !errors.Is(err, ErrCorrupt) || !strings.Contains(err.Error(), "deleted, moved or replaced") {
-				t.Errorf("Ready: got %v, want the loss of the directory", err)
+			if err == nil || errors.Is(err, ErrCorrupt) || !strings.Contains(err.Error(), "deleted, moved or replaced") {
+				t.Errorf("Ready: got %v, want the loss of the directory, and no repair", err)
 			}
 		})
 	}

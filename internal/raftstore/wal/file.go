@@ -87,8 +87,9 @@ func (f namedFile) WriteDurable(p []byte, off int64) error {
 	}
 	info, err := os.Stat(f.name)
 	if errors.Is(err, fs.ErrNotExist) || err == nil && !os.SameFile(info, f.info) {
-		const reason = "the file or its directory was deleted, moved or replaced while the node was running"
-		return &CorruptionError{File: f.name, Offset: off, Reason: reason}
+		// This is not a CorruptionError, because the data may be intact. The next start decides that.
+		return errors.New("the file or its directory was deleted, moved or replaced while the node was running; " +
+			"if the data directory was moved, restart the node with its new path")
 	}
 	return err
 }
