@@ -18,6 +18,6 @@ fi
 packages=$(git grep --untracked -l '^func TestStoreRelease' -- '*_test.go' |
 	xargs dirname | sort -u | sed "s|^|$(go list -m)/|")
 git ls-files -z --cached --others --exclude-standard -- "*testdata/releases/$release/*" | xargs -0 rm -f
-QUIPU_STORE_RELEASE=$release scripts/test-integration.sh "${@:2}" -run '^TestStoreRelease' $packages
+QUIPU_TEST_RELEASE=$release scripts/test-integration.sh "${@:2}" -run '^TestStoreRelease' $packages
 # Read the new files now, while they can still be replaced.
 scripts/test-integration.sh "${@:2}" -run '^(TestStoredReleases|TestDumps)$' $packages

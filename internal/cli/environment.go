@@ -29,22 +29,37 @@ func misspelledVariables(app *kong.Application) (found []misspelling) {
 	}
 	for _, variable := range os.Environ() {
 		name, _, _ := strings.Cut(variable, "=")
-		upper := strings.ToUpper(name)
 		if !strings.HasPrefix(name, envPrefix) || slices.Contains(known, name) || kubernetesVariable.MatchString(name) {
 			continue
 		}
-		maxEdits := 2
-		if len(name)-len(envPrefix) < 6 {
-			maxEdits = 1 // two edits turn a short word into an unrelated one, such as SEED into PEER
-		}
-		for edits := range maxEdits + 1 {
-			if i := slices.IndexFunc(known, func(k string) bool { return withinEdits(upper, k, edits) }); i >= 0 {
-				found = append(found, misspelling{name, known[i]})
-				break
-			}
+		if similar := findSimilar(strings.ToUpper(name), known); similar != "" {
+			found = append(found, misspelling{name, similar})
 		}
 	}
 	return found
+}
+
+// findSimilar returns the known name that was probably meant, or "". It has a typo's distance from name, or else it is
+// a start or a continuation of name, as QUIPU_DATA is for QUIPU_DATA_DIR.
+func findSimilar(name string, known []string) (similar string) {
+	maxEdits := 2
+	if len(name)-len(envPrefix) < 6 {
+		maxEdits = 1 // two edits turn a short word into an unrelated one, such as SEED into PEER
+	}
+	for edits := range maxEdits + 1 {
+		if i := slices.IndexFunc(known, func(k string) bool { return withinEdits(name, k, edits) }); i >= 0 {
+			return known[i]
+		}
+	}
+	for _, k := range known {
+		if strings.HasPrefix(k, name+"_") {
+			return k
+		}
+		if strings.HasPrefix(name, k) && len(k) > len(similar) {
+			similar = k
+		}
+	}
+	return similar
 }
 
 // withinEdits reports whether at most n edits turn a into b. An edit inserts, deletes or replaces a byte, or swaps two

@@ -13,6 +13,7 @@ func TestMisspelledVariable(t *testing.T) {
 	for name, similar := range map[string]string{
 		"QUIPU_TOKNE": "QUIPU_TOKEN", "QUIPU_SERVERS": "QUIPU_SERVER", "QUIPU_tenant": "QUIPU_TENANT",
 		"QUIPU_AUTHFILE": "QUIPU_AUTH_FILE", "QUIPU_POSTGRESQL_URL": "QUIPU_POSTGRES_URL",
+		"QUIPU_DATADIR": "QUIPU_DATA", "QUIPU_PEER_CERT_FILE": "QUIPU_PEER_CERT", "QUIPU_MEMORY": "QUIPU_MEMORY_LIMIT",
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Setenv(name, "secret")
@@ -25,7 +26,7 @@ func TestMisspelledVariable(t *testing.T) {
 
 func TestOtherVariablesCauseNoWarning(t *testing.T) {
 	for name := range strings.FieldsSeq(`SERVER TOKEN TENANT PEER_SECRET CASSANDRA_HOSTS
-		SEED FAULTS DEBUGGED CASSANDRA ETCD STORE_RELEASE EXPECTED_CLUSTER TEST_LOG TEST_CLOCK_FILE
+		SEED FAULTS DEBUGGED ETCD TEST_RELEASE EXPECTED_CLUSTER TEST_LOG TEST_CLOCK_FILE
 		PORT PORT_8080_TCP SERVICE_HOST SERVICE_PORT_HTTP PEER_PORT PEER_SERVICE_HOST`) {
 		t.Setenv("QUIPU_"+name, "1")
 	}

@@ -11,7 +11,7 @@ import (
 // Otherwise it is a temporary directory, so that the test runs, and keeps working, between releases too.
 func ReleaseOutput(t testing.TB, dir string) string {
 	t.Helper()
-	release := os.Getenv("QUIPU_STORE_RELEASE")
+	release := os.Getenv("QUIPU_TEST_RELEASE")
 	if release == "" {
 		return t.TempDir()
 	}
