@@ -13,8 +13,10 @@ export HTTP_PORT RESP_PORT GRPC_PORT PEER_PORT DEBUG_PORT DATA LB STORE COUNTERS
 # The QUIPU_ variables in .env configure the local cluster, but not the nodes that tests start.
 NODE_SETTINGS := $(shell grep -so '^ *QUIPU_[A-Z_]*' .env)
 $(foreach name,$(NODE_SETTINGS),$(eval up dev: export $(name) := $$(strip $$($(name)))))
+# With CDPATH, the cd at the start of a script would print the directory.
+unexport CDPATH
 BINARY := bin/quipu
-VERSION := $(shell scripts/version.sh)
+VERSION := $(shell CDPATH= scripts/version.sh)
 GO_LDFLAGS := -s -w -X main.version=$(VERSION)
 
 # These tags leave out unused parts of dependencies: Bigtable's DirectPath, the validators of Envoy's

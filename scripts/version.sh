@@ -4,6 +4,10 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
+# A source archive may have been unpacked inside another project's repository.
+GIT_CEILING_DIRECTORIES=$(dirname "$(pwd -P)")
+export GIT_CEILING_DIRECTORIES
+
 # The pattern leaves out the Go client's tags, clients/go/vX.Y.Z.
 if git describe --tags --match 'v[0-9]*' --exact-match --dirty 2>/dev/null; then
 	exit
