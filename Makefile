@@ -115,7 +115,8 @@ docker-down: ## Stop the containers and keep their volumes
 ##@ Test
 
 test: ## Check every package quickly, or those in ARGS (needs only Go)
-	go test -short -timeout 30m $(if $(ARGS),$(patsubst ./clients/go/%,$(CLIENT)/%,$(patsubst ./...,$(ALL_PACKAGES),$(ARGS))),$(ALL_PACKAGES))
+	go test -tags $(TAGS),invariants -short -timeout 30m \
+		$(if $(ARGS),$(patsubst ./clients/go/%,$(CLIENT)/%,$(patsubst ./...,$(ALL_PACKAGES),$(ARGS))),$(ALL_PACKAGES))
 
 test-integration: build ## Run the slow tests, with real servers, the race detector and Docker (needs root; installs packages)
 	scripts/test-integration.sh -tags $(TAGS),integration -timeout 40m $(INTEGRATION_PACKAGES)
