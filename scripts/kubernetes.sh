@@ -46,7 +46,7 @@ ln -s "$(scripts/etcd.sh install)" "$work/bin/"
 scripts/cassandra.sh install >/dev/null
 go mod download
 mkdir "$work/previous"
-scripts/previous-release.sh "$work/previous" >/dev/null
+scripts/previous-release.sh unpack "$(scripts/previous-release.sh list | head -n 1)" "$work/previous"
 go mod download -C "$work/previous"
 
 # Give the cluster a child of this process's cgroup in each hierarchy.

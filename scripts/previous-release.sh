@@ -1,23 +1,41 @@
 #!/usr/bin/env bash
-# Unpacks the source of the previous release into an empty directory, and prints its name: previous-release.sh DIR
+# Finds the releases from which the tests upgrade.
 #
-# That is the newest release with a file e2e/testdata/releases/X/commit, or the Git revision in QUIPU_PREVIOUS_RELEASE.
+#   previous-release.sh list                prints the two newest recorded releases, the newest first,
+#                                           or the release or Git revision in QUIPU_PREVIOUS_RELEASE, if set
+#   previous-release.sh unpack RELEASE DIR  unpacks the source of one of them into an empty directory
+#
+# A release is recorded in the file e2e/testdata/releases/X/commit.
 set -euo pipefail
-[ $# -eq 1 ] || { echo "usage: $0 DIR" >&2; exit 2; }
-tree=$(realpath "$1")
-cd "$(dirname "$0")/.."
+root=$(cd "$(dirname "$0")/.." && pwd)
+releases=$root/e2e/testdata/releases
 
 # The tests run as root, and Git distrusts a checkout that belongs to another user.
-git() { command git -c 'safe.directory=*' "$@"; }
+git() { command git -C "$root" -c 'safe.directory=*' "$@"; }
 
-name=custom revision=${QUIPU_PREVIOUS_RELEASE:-}
-if [ -z "$revision" ]; then
-	record=$(printf '%s\n' e2e/testdata/releases/*/commit | sort --version-sort | tail -n 1)
-	name=$(basename "$(dirname "$record")")
-	revision=$(cat "$record")
-fi
-if ! git cat-file -e "$revision^{commit}" 2>/dev/null; then
-	git fetch --quiet --no-tags --no-write-fetch-head origin "$revision" # a shallow checkout lacks it
-fi
-git archive "$revision" | tar -xC "$tree"
-echo "$name"
+list() {
+	if [ -n "${QUIPU_PREVIOUS_RELEASE:-}" ]; then
+		echo "$QUIPU_PREVIOUS_RELEASE"
+		return
+	fi
+	(cd "$releases" && dirname -- */commit) | sort --version-sort | tail -n 2 | tac
+}
+
+unpack() {
+	local revision=$1 tree=$2
+	if [ -f "$releases/$revision/commit" ]; then
+		revision=$(cat "$releases/$revision/commit")
+	fi
+	if ! git cat-file -e "$revision^{commit}" 2>/dev/null; then
+		git fetch --quiet --no-tags --no-write-fetch-head origin "$revision" # a shallow checkout lacks it
+	fi
+	git archive "$revision" | tar -xC "$tree"
+}
+
+case "${1:-} $#" in
+"list 1" | "unpack 3") "$@" ;;
+*)
+	echo "usage: $0 list | unpack RELEASE DIR" >&2
+	exit 2
+	;;
+esac

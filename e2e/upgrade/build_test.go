@@ -57,12 +57,15 @@ func (b build) features(t *testing.T) (features []feature) {
 	return features
 }
 
-// previousBuild unpacks the previous release into a temporary directory, and builds it there. The Makefile sets
-// -trimpath, so Go's build cache provides every package that has been compiled before, in any directory.
-func previousBuild(t *testing.T) build {
+func previousReleases(t *testing.T) []string {
+	return strings.Fields(run(t, exec.Command(repo.Path(t, "scripts/previous-release.sh"), "list")))
+}
+
+// previousBuild unpacks a release into a temporary directory, and builds it there. The Makefile sets -trimpath, so
+// Go's build cache provides every package that has been compiled before, in any directory.
+func previousBuild(t *testing.T, release string) build {
 	tree := t.TempDir()
-	release := strings.TrimSpace(run(t, exec.Command(repo.Path(t, "scripts/previous-release.sh"), tree)))
-	t.Logf("the previous release is %s", release)
+	run(t, exec.Command(repo.Path(t, "scripts/previous-release.sh"), "unpack", release, tree))
 	run(t, exec.Command("make", "-C", tree, "build", "VERSION="+release))
 
 	// The libraries' tests find their tools by the hash of these files, and only the current tools are installed.

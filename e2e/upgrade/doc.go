@@ -5,8 +5,9 @@
 //	features_test.go  the work that one build leaves half done and the other continues; add a new feature here
 //	programs_test.go  the libraries, package persist and the importer of one build, with the server of the other
 //
-// The previous release is the newest one that has a file e2e/testdata/releases/X/commit. To test against another Git
-// revision, name it in QUIPU_PREVIOUS_RELEASE:
+// The tests run once for each of the two newest releases that have a file e2e/testdata/releases/X/commit. Right after
+// a release, the newest has the same code as this build, so only the one before it makes a real upgrade. To test
+// against one release or another Git revision, name it in QUIPU_PREVIOUS_RELEASE:
 //
-//	QUIPU_PREVIOUS_RELEASE=main go test -v -tags integration ./e2e/upgrade -run 'TestUpgrade/embedded'
+//	QUIPU_PREVIOUS_RELEASE=main go test -v -tags integration ./e2e/upgrade -run 'TestUpgrade/from_main/embedded'
 package upgrade

@@ -17,9 +17,10 @@ import (
 	"github.com/quipudb/quipu/internal/testutil/poll"
 )
 
-// newScenarios lists the scenarios of TestLibraryScenarios that need a feature which the previous release's server
-// lacks. Empty it after each release.
-var newScenarios = []string{"settlement_with_a_plan", "previous_period"}
+// newScenarios lists, by release, the scenarios of TestLibraryScenarios that need a feature which its server lacks.
+var newScenarios = map[string][]string{
+	"0.1.0": {"settlement_with_a_plan", "previous_period"},
+}
 
 // slowScenarios spend their time waiting for timeouts, and send no request that the other scenarios do not send.
 var slowScenarios = []string{
