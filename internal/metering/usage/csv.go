@@ -7,6 +7,8 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"unicode"
+	"unicode/utf8"
 
 	"github.com/quipudb/quipu/clients/go/quipu"
 )
@@ -64,24 +66,30 @@ func WriteCSV(w io.Writer, report *quipu.Usage, by []string) error {
 // not prevent that: to a spreadsheet that splits at semicolons, the quote after a comma is in the middle of a cell.
 const separators = ";\t\n\v\f\r\u0085\u2028\u2029"
 
-var (
-	// formula matches the text that a spreadsheet may evaluate, according to OWASP's page "CSV Injection", after any
-	// characters that it may strip. It also matches a leading apostrophe, so that two values never have the same
-	// escaped form.
-	formula = regexp.MustCompile(`^[\p{Z}\p{C}"]*[=+\-@＝＋－＠]|^'`)
-	number  = regexp.MustCompile(`^-[0-9]+(\.[0-9]+)?$`)
-)
+// formulaPrefixes holds the characters with which a formula may start, according to OWASP's page "CSV Injection".
+const formulaPrefixes = "=+-@＝＋－＠"
+
+var number = regexp.MustCompile(`^-[0-9]+(\.[0-9]+)?$`)
+
+// mayBeStripped reports whether a spreadsheet may ignore r at the start of a cell.
+func mayBeStripped(r rune) bool { return r == '"' || unicode.In(r, unicode.Z, unicode.C) }
 
 // escapeFormulas puts an apostrophe before each part of value that may become a cell with a formula. A number after a
-// separator is no exception, because its cell would continue with the next columns.
+// separator is no exception, because its cell would continue with the next columns. A leading apostrophe is escaped
+// too, so that two values never have the same escaped form.
 func escapeFormulas(value string) string {
 	if number.MatchString(value) {
 		return value
 	}
 	var escaped strings.Builder
 	startsCell := true
+	visible := -1 // the index of the next character that is not stripped; a run of line breaks is scanned only once
 	for i, r := range value {
-		if startsCell && formula.MatchString(value[i:]) {
+		if visible < i {
+			visible = len(value) - len(strings.TrimLeftFunc(value[i:], mayBeStripped))
+		}
+		first, _ := utf8.DecodeRuneInString(value[visible:])
+		if startsCell && (r == '\'' || strings.ContainsRune(formulaPrefixes, first)) {
 			escaped.WriteByte('\'')
 		}
 		escaped.WriteRune(r)

@@ -375,6 +375,7 @@ func FuzzCSV(f *testing.F) {
 	f.Add("x;=1+1;", "a\t@b")
 	f.Add(`x;" =1`, "-5")
 	f.Add("x;-5", "a,\n+1")
+	f.Add("x", strings.Repeat("\r", 3000)+"=1")
 	f.Fuzz(func(t *testing.T, subject, label string) {
 		row := quipu.UsageRow{Start: *at(noon), End: *at(noon), Subject: subject, Labels: map[string]string{"a": label}}
 		var text strings.Builder
