@@ -44,8 +44,8 @@ func (b *batch) checkGroup(watches []store.Watch) {
 	}
 }
 
-// checkSweep checks that ops delete a stream's or a sender's state only if it is as the sweep has found it, and a set of
-// delta points only if all of its time slice is behind the horizon.
+// checkSweep checks that ops delete a stream's or a sender's state only if it is as the sweep has found it, and a set
+// of delta points only if all of its time slice is behind the horizon.
 func (b *batch) checkSweep(ops []store.Op) {
 	lastExpired := sliceName(b.horizon.Value.Floor() - sliceLength)
 	for i := range ops {
