@@ -16,6 +16,7 @@ var scenarios = []h.Scenario{
 	{Name: "single", Summary: "single writes, compared with PostgreSQL and Redis", Rounds: 3, Define: single},
 	{Name: "batched", Summary: "batches, compared with PostgreSQL and Redis", Rounds: 3, Define: batched},
 	{Name: "shared", Summary: "concurrent calls of the Go client, which share requests", Rounds: 3, Define: shared},
+	{Name: "libraries", Summary: "the cost of a call in each library, compared with Redis", Rounds: 3, Define: libraries},
 	{Name: "month", Summary: "cost and reports of a month of events, compared with PostgreSQL", Rounds: 3, Define: month},
 	{Name: "incr", Summary: "INCR with and without TLS, compared with Redis", Rounds: 3, Define: incr},
 	{Name: "aged", Summary: "events after millions of IDs", Rounds: 1, Define: aged},
@@ -29,7 +30,6 @@ var scenarios = []h.Scenario{
 
 	{Name: "busy-month", Summary: "month with 8 million events", Rounds: 1, TestOnly: true, Define: busyMonth},
 	{Name: "billing", Summary: "a consume with its event, and two calls", Rounds: 3, TestOnly: true, Define: billing},
-	{Name: "libraries", Summary: "each library, compared with Redis's", Rounds: 3, TestOnly: true, Define: libraries},
 	{Name: "capacity", Summary: "a million customers", Rounds: 3, TestOnly: true, Define: capacity},
 	{Name: "uncached", Summary: "IDs that exceed the page cache (root)", Rounds: 1, TestOnly: true, Define: uncached},
 	{Name: "move", Summary: "a restore from the embedded store into Cassandra", Rounds: 1, TestOnly: true, Define: move},

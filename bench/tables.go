@@ -32,6 +32,8 @@ var tables = map[string]table{
 		columns: []string{"Quipu | server=quipu", "Quipu, 3 nodes | server=cluster"},
 		rows:    []string{"Add | job=add", "Event | job=event", "Consume | job=consume"},
 	},
+	"libraries":     {"Calls per second", libraryServers, libraryRows},
+	"libraries/cpu": {"CPU per call, µs", cpuColumns(libraryServers), libraryRows},
 	"month": {
 		corner:  "One million events",
 		columns: []string{"Quipu | server=quipu", "PostgreSQL | server=postgres"},
@@ -157,6 +159,18 @@ var (
 		"Consume | job=consume",
 	}
 	singleRows = append(slices.Clone(jobRows), "Consume, one busy quota | job=busy-quota")
+
+	libraryServers = []string{"Quipu | server=quipu", "Redis script | server=redis"}
+	libraryRows    = []string{
+		"Go, 1 goroutine | library=go callers=1",
+		"Go, 32 goroutines | library=go callers=32",
+		"Python, 1 thread | library=python-threads callers=1",
+		"Python, 32 threads | library=python-threads callers=32",
+		"Python, 1 task | library=python-tasks callers=1",
+		"Python, 32 tasks | library=python-tasks callers=32",
+		"TypeScript, 1 caller | library=typescript callers=1",
+		"TypeScript, 32 callers | library=typescript callers=32",
+	}
 
 	incrServers    = []string{"Quipu | server=quipu tls=false", "Redis | server=redis tls=false"}
 	incrTLSServers = []string{"Quipu, TLS | server=quipu tls=true", "Redis, TLS | server=redis tls=true"}
