@@ -122,7 +122,8 @@ func TestNoSpuriousElection(t *testing.T) {
 // nodes. Linearizable reads must be correct, and stale reads must not understate their age.
 func TestReadsAfterEarlyElection(t *testing.T) {
 	forEachScenario(t, func(t *testing.T, s *Sim) {
-		for range shortOr(2, 12) {
+		// More rounds would be slow: each time that a node is cut off, its probation doubles.
+		for range shortOr(2, 6) {
 			s.mustBeHealthy(t)
 			leader := s.leader()
 			others := s.nodesExcept(leader)
