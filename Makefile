@@ -38,6 +38,8 @@ ALL_PACKAGES := ./... $(CLIENT)/...
 # - The tests of cli and accesslog start many whole nodes, which the tests of package node cover.
 RACE_EXCLUDED := testutil/sim api/respapi/script ledger/backupfile testutil/archtest \
 	ledger raftstore/wal metering/otlp metering/usage cli tool/accesslog
+# For the same reason, CI skips the tests that fill a store to its limits, or that crash it at each step in turn.
+RACE_SKIPPED := ^Test(LargestCommit|CostOf|FileGrows|ChurnKeeps|CrashDuring|FailureAtEveryStep|RestoreWithFaults)
 RACE_PACKAGES = $(CLIENT)/... $(filter-out $(addprefix %/internal/,$(RACE_EXCLUDED)),$(shell go list ./internal/...))
 
 # The integration tier has each package with such tests, and the simulation, of which make test runs only a few seeds.
@@ -132,7 +134,7 @@ vulncheck: ## Look for known vulnerabilities in the server and the Go client (ne
 	go run golang.org/x/vuln/cmd/govulncheck@v1.11.0 -tags $(TAGS) ./cmd/quipu $(CLIENT)/...
 
 test-race: ## Run the concurrent packages under the race detector (needs a C compiler)
-	CGO_ENABLED=1 go test -race -tags $(TAGS),invariants -short -timeout 15m $(ARGS) $(RACE_PACKAGES)
+	CGO_ENABLED=1 go test -race -tags $(TAGS),invariants -short -skip '$(RACE_SKIPPED)' -timeout 15m $(ARGS) $(RACE_PACKAGES)
 
 test-docker: ## Test the image and compose.yaml (needs root)
 	@scripts/test-docker.sh

@@ -17,7 +17,7 @@ long-postgres:
 	$(LONG_TEST) -run '^TestPostgresSoak$$' ./e2e/soak
 
 long-race:
-	@$(MAKE) --no-print-directory test-race RACE_EXCLUDED=testutil/sim ARGS="-count=1 -timeout 1h"
+	@$(MAKE) --no-print-directory test-race RACE_EXCLUDED=testutil/sim RACE_SKIPPED= ARGS="-count=1 -timeout 1h"
 
 long-mutants-raft: MUTATED := ./internal/testutil/sim ./internal/ledger/... ./internal/raftstore/... ./internal/metering/usage \
 	./internal/metering/quota ./spec ./internal/testutil/persisttest
