@@ -77,6 +77,17 @@ func Sized(small, large int) int {
 	return small
 }
 
+// OnBalancers runs test with HAProxy, and in the long tier also with NGINX.
+func OnBalancers(t *testing.T, test func(t *testing.T, kind string)) {
+	kinds := []string{"haproxy"}
+	if LongTier {
+		kinds = append(kinds, "nginx")
+	}
+	for _, kind := range kinds {
+		t.Run(kind, func(t *testing.T) { test(t, kind) })
+	}
+}
+
 // RandomSeed logs and returns the value of QUIPU_SEED, or a new seed if the variable is not set.
 func RandomSeed(t *testing.T) uint64 {
 	t.Helper()

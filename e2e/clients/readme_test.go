@@ -39,11 +39,11 @@ func TestReadme(t *testing.T) {
 	}
 }
 
-// TestTour includes Cassandra and PostgreSQL only in the long tier, because the tour starts them twice.
+// TestTour includes the table stores only in the long tier, because the tour starts them twice.
 func TestTour(t *testing.T) {
-	settings := []string{"STORE=raft", "STORE=bigtable"}
+	settings := []string{"STORE=raft"}
 	if e2e.LongTier {
-		settings = append(settings, "LB=none", "STORE=cassandra", "STORE=postgres")
+		settings = append(settings, "LB=none", "STORE=bigtable", "STORE=cassandra", "STORE=postgres")
 	}
 	for _, setting := range settings {
 		t.Run(setting, func(t *testing.T) { e2e.RunGuide(t, "docs/guides/tour.md", setting) })

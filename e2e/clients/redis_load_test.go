@@ -32,6 +32,9 @@ func TestPackagesOnCluster(t *testing.T) {
 		c := e2e.StartLoopbackCluster(t, 3, "--deadline", "1m")
 		testPackagesOnCluster(t, c, c.Leader, func() { c.WaitForVoters(3) })
 	})
+	if !e2e.LongTier {
+		return
+	}
 	t.Run("postgres", func(t *testing.T) {
 		c := e2e.NewPostgres(t).StartCluster(t, 3, 1)
 		owner := func() *e2e.Server { return c.WaitForOwners(c.Nodes...)[0] }

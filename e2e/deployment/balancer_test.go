@@ -94,46 +94,44 @@ func (load *openLoopLoad) call(add bool) {
 // from reads and from writes with request IDs. Every write must be applied exactly once, and the
 // restarted node must receive traffic again.
 func TestLoadBalancerFailover(t *testing.T) {
-	for _, lb := range []string{"haproxy", "nginx"} {
-		t.Run(lb, func(t *testing.T) {
-			l := e2e.NewLocalCluster(t)
-			l.MustRun("up", "--detach", "--nodes", "3", "--lb", lb, "--http-port", "0", "--resp-port", "0", "--peer-port", "0")
-			l.Add(0) // waits until the cluster accepts writes
-			l.WaitForVoters(3)
+	e2e.OnBalancers(t, func(t *testing.T, lb string) {
+		l := e2e.NewLocalCluster(t)
+		l.MustRun("up", "--detach", "--nodes", "3", "--lb", lb, "--http-port", "0", "--resp-port", "0", "--peer-port", "0")
+		l.Add(0) // waits until the cluster accepts writes
+		l.WaitForVoters(3)
 
-			load := &openLoopLoad{url: "http://" + l.Status().HTTP, ids: store.NewIDSource(nil), failures: map[string]int{},
-				client: &http.Client{Timeout: time.Minute, Transport: &http.Transport{MaxIdleConnsPerHost: 1000}}}
-			ctx, stop := context.WithCancel(t.Context())
-			done := make(chan struct{})
-			go func() {
-				defer close(done)
-				load.run(ctx)
-			}()
+		load := &openLoopLoad{url: "http://" + l.Status().HTTP, ids: store.NewIDSource(nil), failures: map[string]int{},
+			client: &http.Client{Timeout: time.Minute, Transport: &http.Transport{MaxIdleConnsPerHost: 1000}}}
+		ctx, stop := context.WithCancel(t.Context())
+		done := make(chan struct{})
+		go func() {
+			defer close(done)
+			load.run(ctx)
+		}()
 
-			// Kill a follower and the leader in turn.
-			for round := range 4 {
-				leader := l.Leader()
-				victim := leader
-				if round%2 == 0 {
-					victim = (leader + 1) % 3
-				}
-				load.maxLatency.Store(0)
-				l.KillNodeDuring(victim, func() {})
-				baseline := requestCount(l, victim)
-				e2e.WaitUntil(l.T, "the node to receive traffic", func() bool { return requestCount(l, victim) > baseline+100 })
-				t.Logf("killed n%d (leader n%d): max latency %v", victim+1, leader+1, time.Duration(load.maxLatency.Load()))
+		// Kill a follower and the leader in turn.
+		for round := range 4 {
+			leader := l.Leader()
+			victim := leader
+			if round%2 == 0 {
+				victim = (leader + 1) % 3
 			}
+			load.maxLatency.Store(0)
+			l.KillNodeDuring(victim, func() {})
+			baseline := requestCount(l, victim)
+			e2e.WaitUntil(l.T, "the node to receive traffic", func() bool { return requestCount(l, victim) > baseline+100 })
+			t.Logf("killed n%d (leader n%d): max latency %v", victim+1, leader+1, time.Duration(load.maxLatency.Load()))
+		}
 
-			stop()
-			<-done
-			for message, n := range load.failures {
-				t.Errorf("%d requests failed: %s", n, message)
-			}
-			if got := l.Add(0); got != load.sent.Load() {
-				t.Errorf("got value %d, want %d", got, load.sent.Load())
-			}
-		})
-	}
+		stop()
+		<-done
+		for message, n := range load.failures {
+			t.Errorf("%d requests failed: %s", n, message)
+		}
+		if got := l.Add(0); got != load.sent.Load() {
+			t.Errorf("got value %d, want %d", got, load.sent.Load())
+		}
+	})
 }
 
 // TestScanThroughHAProxy checks concurrent scans by a client whose pooled connections lead to different

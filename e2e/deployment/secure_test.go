@@ -213,13 +213,15 @@ func incrementUntilDone(ctx context.Context, t *testing.T, name string, incremen
 	}
 }
 
-// TestSecureCluster checks that four clients count exactly with tokens and TLS through each load
-// balancer and on both kinds of store, while every node is killed in turn and the certificate is rotated.
+// TestSecureCluster checks that four clients count exactly with tokens and TLS through a load balancer, while every
+// node is killed in turn and the certificate is rotated.
 func TestSecureCluster(t *testing.T) {
 	t.Run("haproxy-raft", func(t *testing.T) { testSecureCluster(t, startSecureCluster(t, "haproxy", e2e.Database{})) })
-	t.Run("nginx-bigtable", func(t *testing.T) {
-		testSecureCluster(t, startSecureCluster(t, "nginx", e2e.NewBigtable(t)))
-	})
+	if e2e.LongTier {
+		t.Run("nginx-bigtable", func(t *testing.T) {
+			testSecureCluster(t, startSecureCluster(t, "nginx", e2e.NewBigtable(t)))
+		})
+	}
 }
 
 func testSecureCluster(t *testing.T, c *secureCluster) {

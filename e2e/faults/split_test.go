@@ -18,7 +18,7 @@ import (
 // TestFirstNodeLosesDisk checks that the first node of a grown cluster does not split the cluster when it
 // restarts with an empty disk.
 func TestFirstNodeLosesDisk(t *testing.T) {
-	forEachBalancer(t, func(t *testing.T, kind string) {
+	e2e.OnBalancers(t, func(t *testing.T, kind string) {
 		c := e2e.StartLoopbackCluster(t, 3)
 		first, second := c.Nodes[0], c.Nodes[1]
 		lb := e2e.StartBalancer(t, kind, first.ClusterID(), c.Nodes)
@@ -51,7 +51,7 @@ func TestFirstNodeLosesDisk(t *testing.T) {
 // TestOldNodesReturnAfterRestore checks that the old cluster gets no traffic from the load balancer command
 // that quipu restore prints, even while the new cluster is down.
 func TestOldNodesReturnAfterRestore(t *testing.T) {
-	forEachBalancer(t, func(t *testing.T, kind string) {
+	e2e.OnBalancers(t, func(t *testing.T, kind string) {
 		c := e2e.StartLoopbackCluster(t, 3)
 		restored, old := c.Nodes[0], c.Nodes[1:]
 		restored.MustRun("add", "hits", "7")
@@ -89,7 +89,7 @@ func TestOldNodesReturnAfterRestore(t *testing.T) {
 // TestClustersSwapAddress checks that a running load balancer avoids a node of another cluster that takes
 // over the addresses of one of its nodes.
 func TestClustersSwapAddress(t *testing.T) {
-	forEachBalancer(t, func(t *testing.T, kind string) {
+	e2e.OnBalancers(t, func(t *testing.T, kind string) {
 		ours, theirs := e2e.StartLoopbackCluster(t, 3), e2e.StartLoopbackCluster(t, 3)
 		theirs.Nodes[0].MustRun("add", "hits", "1000000")
 		lb := e2e.StartBalancer(t, kind, ours.Nodes[0].ClusterID(), ours.Nodes)
@@ -114,7 +114,7 @@ func TestClustersSwapAddress(t *testing.T) {
 // TestRESPReachesOtherCluster checks that a node of another cluster applies nothing that arrives while the health
 // checks still pass. To make that state last, only the RESP address leads to the other cluster.
 func TestRESPReachesOtherCluster(t *testing.T) {
-	forEachBalancer(t, func(t *testing.T, kind string) {
+	e2e.OnBalancers(t, func(t *testing.T, kind string) {
 		ours, theirs := e2e.NewServer(t), e2e.NewServer(t)
 		ours.Start()
 		theirs.Start()
@@ -156,12 +156,6 @@ func TestNewClusterID(t *testing.T) {
 	n.Start()
 	if id := n.ClusterID(); info.Cluster != oldID || info.NewCluster != id || id == oldID {
 		t.Errorf("restore: got %+v, want the old cluster %s and a different new cluster %s", info, oldID, id)
-	}
-}
-
-func forEachBalancer(t *testing.T, test func(t *testing.T, kind string)) {
-	for _, kind := range []string{"haproxy", "nginx"} {
-		t.Run(kind, func(t *testing.T) { test(t, kind) })
 	}
 }
 

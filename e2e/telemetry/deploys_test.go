@@ -16,18 +16,19 @@ import (
 )
 
 // TestYearOfDeploys deploys 20 services daily for a year, with default limits. Then one of them fills
-// the series limit with unique URLs, and all of them have an outage.
+// the series limit with unique URLs, and all of them have an outage. The integration tier shortens the year.
 func TestYearOfDeploys(t *testing.T) {
 	t.Parallel()
-	const days, services, pods = 365, 20, 3
+	const services, pods = 20, 3
+	age := time.Duration(e2e.Sized(90, 365)) * e2e.Day
 	s := e2e.NewServer(t)
 	s.Client.Timeout = e2e.WaitTimeout
 	setClock := s.AdjustableClock()
-	setClock(-days * e2e.Day)
+	setClock(-age)
 	s.Start("--deadline", "2m")
 	f := &podFleet{Server: s, want: make(map[string]int64)}
 
-	for offset := -days * e2e.Day; offset < 0; offset += e2e.Day {
+	for offset := -age; offset < 0; offset += e2e.Day {
 		f.moveClock(setClock, offset)
 		for pod := range services * pods {
 			f.runPod(pod%services, answers{"/healthz", 200, 100 + pod}, answers{"/orders", 500, 1 + pod%7})

@@ -13,7 +13,7 @@ import (
 )
 
 // loadPause is the time between a load tenant's rounds. It leaves processor time for the stages.
-const loadPause = 300 * time.Millisecond
+var loadPause = time.Duration(e2e.Sized(1000, 300)) * time.Millisecond
 
 // A load runs rounds in the background, through all nodes, so that requests of every feature are in flight when a node
 // is replaced. It has one tenant for each shard of a table store.
