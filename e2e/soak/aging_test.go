@@ -18,7 +18,8 @@ import (
 	"github.com/quipudb/quipu/internal/ledger/backupfile"
 )
 
-// The longest retention is 90 days after the end of a month, so the data stops growing in the fifth month.
+// The longest retention is 90 days after the end of a month, so the data stops growing in the fifth month. The months
+// of quotas are the exception, because they are kept for longer than the test runs.
 const (
 	agingDays  = 365
 	settledDay = 135
@@ -60,7 +61,8 @@ func TestAging(t *testing.T) {
 
 	const quarter = 13 // samples
 	early, late := samples[settledDay/7:][:quarter], samples[len(samples)-quarter:]
-	// Import positions, erased subjects and the names of deleted tenants are kept, but they are small.
+	// Import positions, erased subjects, the names of deleted tenants and up to 4,096 tombstones of OTLP senders
+	// are kept, but they are small.
 	for resource, allowedGrowth := range map[string]float64{
 		"names": 1.05, "backup": 1.05, "heap": 1.1, "rss": 1.15, "disk": 1.25,
 	} {
@@ -133,6 +135,7 @@ func injectAgingFault(c *e2e.Cluster, day int) (heal func()) {
 }
 
 // measure takes a backup, and returns its size, the number of names and the memory of the last node. Sizes are in KiB.
+// The number of names leaves out one for each quota, which holds its month.
 func (w *agingWorkload) measure(backups backupfile.Dir) map[string]int {
 	n := w.cluster.Nodes[2]
 	w.cluster.Nodes[0].MustRun("backup", "--dir", string(backups), "--keep", "1")
@@ -148,7 +151,7 @@ func (w *agingWorkload) measure(backups backupfile.Dir) map[string]int {
 	backup := files[len(files)-1].Path
 	var report backupfile.Report
 	w.must(json.Unmarshal([]byte(n.MustRun("verify", backup, "--json")), &report))
-	names := int(report.State.Names + report.State.HiddenNames)
+	names := int(report.State.Names+report.State.HiddenNames) - (w.day+1)*dailyQuotas
 	return map[string]int{"names": names, "backup": treeKiB(backup), "heap": n.LiveHeap() >> 10, "rss": rss}
 }
 
