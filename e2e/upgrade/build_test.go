@@ -80,7 +80,7 @@ func previousBuild(t *testing.T, release string) build {
 	return build{name: "previous", tree: tree, binary: filepath.Join(tree, "bin/quipu")}
 }
 
-// adaptLibraryTests changes a release's library tests where they expect an answer that this build gives differently on
+// adaptLibraryTests changes the library tests of 0.2.0 where they expect an answer that this build gives differently on
 // purpose. The libraries stay as they were released.
 func adaptLibraryTests(t *testing.T, tree string) {
 	const notOK = "e.status != http.StatusOK"

@@ -1,4 +1,4 @@
-//go:build integration
+//go:build integration && long
 
 package upgrade
 
@@ -15,9 +15,11 @@ import (
 	"github.com/quipudb/quipu/e2e"
 )
 
-// testQuotaHistory uses a month through an upgrade, its rollback and a second upgrade. More than a year later, the
+// TestQuotaHistory uses a month through an upgrade, its rollback and a second upgrade. More than a year later, the
 // months since the upgrade must be complete, also after a restore. The month of the upgrade must not seem complete.
-func testQuotaHistory(t *testing.T, b builds) {
+func TestQuotaHistory(t *testing.T) {
+	const lastWithoutHistory = "0.2.0"
+	b := builds{previous: previousBuild(t, lastWithoutHistory), current: currentBuild(t)}
 	start := time.Now().UTC()
 	n := e2e.NewServer(t)
 	logOnFailure(n)

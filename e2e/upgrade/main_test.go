@@ -18,13 +18,13 @@ func TestMain(m *testing.M) {
 func TestUpgrade(t *testing.T) {
 	release := recordedReleases(t)[0]
 	b := builds{previous: previousBuild(t, release), current: currentBuild(t)}
-	adaptLibraryTests(t, b.previous.tree)
+	if release == "0.2.0" {
+		adaptLibraryTests(t, b.previous.tree)
+	}
 
 	t.Run("single node", func(t *testing.T) { drillSingleNode(t, b) })
 	t.Run("embedded", func(t *testing.T) { drillCluster(t, b, startEmbedded(t, b.previous, 3)) })
 	e2e.OnTableStores(t, func(t *testing.T, db e2e.Database) { drillCluster(t, b, startOnTable(t, b.previous, db)) })
-
-	t.Run("quota history", func(t *testing.T) { testQuotaHistory(t, b) })
 
 	t.Run("previous libraries", func(t *testing.T) { testLibraries(t, b.previous, b.current) })
 	t.Run("current libraries", func(t *testing.T) { testLibraries(t, b.current, b.previous, newScenarios[release]...) })
