@@ -19,7 +19,7 @@ package upgrade
 //	respapi     operations of a command, hashes of scripts         redis
 //	metering    series, rollups, packed sums, escaped subjects     event-lengths, events
 //	metering    periods, hashes of time zones                      calendars
-//	usage       records, checksums, deadlines, tombstones          event-lengths, events
+//	usage       records, checksums, deadlines, tombstones          event-lengths, events, usage-backfill
 //	quota       fingerprints, hashes of attached events            quota-lengths, quotas
 //	quotarules  names, periods, holds, reservations, replies       quota-lengths, quotas, calendars
 //	otlp        translated names and bounds, overflow series       otlp-names
@@ -71,6 +71,9 @@ func compareDumps(t *testing.T, b builds, seed uint64) {
 	version := slices.Max(b.previous.ledgerVersions(t))
 	previous, current := newDumper(t, b.previous), newDumper(t, b.current)
 	for _, s := range generate(seed, dumpStart) {
+		if s.minVersion > version {
+			continue
+		}
 		t.Run(s.name, func(t *testing.T) {
 			t.Parallel()
 			steps := slices.Concat(s.retriable, s.timed)

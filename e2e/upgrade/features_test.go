@@ -38,7 +38,7 @@ type feature struct {
 var allFeatures = []feature{
 	timeZone, counters, expiry, hashes, itemSets, atomicBatches, redisCommands, scripts,
 	events, closedPeriod, erasedSubject, quotas, reservations, ownAmounts, openTelemetry, accessLog,
-	settlementRules, readsAtTime,
+	settlementRules, readsAtTime, backfill,
 }
 
 // f keeps the requests below short.
@@ -216,6 +216,19 @@ var erasedSubject = feature{
 	read: func(v *visit, _ int) {
 		v.expectUsage("name=calls&subject=eve", 0)
 		v.expectUsage("name=calls", 2)
+	},
+}
+
+// The history has a tenant of its own, because closedPeriod would reject it.
+var backfill = feature{
+	name: "backfill",
+	write: func(v *visit, n int) {
+		body := f(`{"events": [{"id": "old-%d", "name": "gb", "subject": "ann", "value": 3, "time": %q}]}`,
+			n, v.ago(100*e2e.Day))
+		v.expect(f("POST /v1/tenants/%s-history/backfill", v.name), body, `{"rejected": 0}`)
+	},
+	read: func(v *visit, n int) {
+		v.get(f("/v1/tenants/%s-history/usage?step=total&name=gb", v.name), f(`{"rows": [{"value": %d}]}`, 3*n))
 	},
 }
 

@@ -121,6 +121,29 @@ func (g *generator) events() {
 	}
 }
 
+// backfill loads events of ages up to and beyond the daily retention, and sends them again before and after the
+// deadlines of their days. Those deadlines depend on the time of the load, so all steps are timed.
+func (g *generator) backfill() {
+	const day = 24 * time.Hour
+	g.minVersion, g.isTimed = 3, true
+	subjects := []string{"ann", g.text(9), g.text(200)}
+	var loads [][]object
+	for _, days := range []time.Duration{0, 1, 33, 1, 1, 40} {
+		g.advance(days*day + time.Duration(1+g.IntN(7200))*time.Second)
+		var events []object
+		for range 20 {
+			e := g.event(subjects)
+			age := pick[time.Duration](g, 0, 1, 35, 36, 90, 91, 400, 800, 801)*day + pick(g, -1, 0, time.Millisecond)
+			e["time"] = g.now.Add(-age).Format(time.RFC3339Nano)
+			events = append(events, e)
+		}
+		loads = append(loads, events)
+		g.http("POST", "backfill", object{"events": events})
+		g.http("POST", "backfill", object{"events": loads[0]})
+		g.sendEvents(pick(g, loads...))
+	}
+}
+
 // timeZones has offsets that are not whole hours, the extreme offsets, and clocks that change at midnight or by half
 // an hour.
 var timeZones = []string{

@@ -27,6 +27,9 @@ type step struct {
 // A section is a list of steps that does not depend on any other section.
 type section struct {
 	name string
+	// minVersion is the ledger version of the first release that has the section's feature. Only a section without
+	// retriable steps may set it.
+	minVersion int
 	// retriable steps are deduplicated, and their effect does not depend on when in an hour they arrive.
 	retriable []step
 	// timed steps follow those, and may do anything. They need a simulated clock.
@@ -47,6 +50,7 @@ var sectionGenerators = map[string]func(*generator){
 	"otlp-names":        (*generator).otlpNames,
 	"otlp-streams":      (*generator).otlpStreams,
 	"logs":              (*generator).logs,
+	"usage-backfill":    (*generator).backfill,
 }
 
 // generate returns the sections for servers whose clocks show start.
