@@ -26,6 +26,13 @@ var errBodyIncomplete = &quipu.Error{
 	Message: "the body timed out or was cut off; nothing was applied",
 }
 
+// errAbandoned means that the client gave up before the node read its request. Only a client that has closed just the
+// sending side of its connection can still receive it.
+var errAbandoned = &quipu.Error{
+	Code:    quipu.CodeDeadline,
+	Message: "the client closed the connection; nothing was applied; keep it open until the response arrives",
+}
+
 var errBodyTooLarge = &quipu.Error{
 	Code: quipu.CodeTooLarge, Field: "body", Message: fmt.Sprintf("body is larger than %d bytes", limit.BodyBytes),
 }
@@ -60,7 +67,7 @@ func readContent(w http.ResponseWriter, r *http.Request) ([]byte, error) {
 	return gunzip(httpconn.AccountOf(r), body)
 }
 
-// readRawBody reads a body as it was sent. See readAll for length.
+// readRawBody reads a body as it was sent, and fails if the client has given up. See readAll for length.
 func readRawBody(w http.ResponseWriter, r *http.Request, length int64) ([]byte, error) {
 	account := httpconn.AccountOf(r)
 	account.Stalled()
@@ -76,6 +83,10 @@ func readRawBody(w http.ResponseWriter, r *http.Request, length int64) ([]byte, 
 	// end of a chunked body looks like a malformed trailer.
 	if errors.Is(err, quipu.ErrInvalid) && r.Context().Err() != nil {
 		return body, errBodyIncomplete
+	}
+	// The end of a connection arrives after its data, so it may not have been visible before the body was read.
+	if err == nil && httpconn.Abandoned(r) {
+		return body, errAbandoned
 	}
 	return body, err
 }

@@ -90,3 +90,17 @@ func TestMisspelledKeyHeader(t *testing.T) {
 		}
 	}
 }
+
+// TestLateAttemptOfItems checks that a repeated POST /items adds a removed item again, unless it has a key.
+func TestLateAttemptOfItems(t *testing.T) {
+	for want, header := range map[string][]string{`{"count":1}`: nil, `{"count":0}`: {keyHeader, "k"}} {
+		h := newTestHandler(t)
+		const body = `[{"id":"a","tenant":"t"}]`
+		doRequest(h, "POST", "/items", body, header...)
+		doRequest(h, "DELETE", "/v1/tenants/t/sets/items/items/a", "")
+		status, _, _ := doRequest(h, "POST", "/items", body, header...)
+		if _, got, _ := doRequest(h, "GET", "/items/t/count", ""); status != http.StatusOK || got != want {
+			t.Errorf("header %q: got status %d and %s, want 200 and %s", header, status, got, want)
+		}
+	}
+}

@@ -137,7 +137,7 @@ func newProblem(err error) *problem {
 	}
 	e := store.AsError(err)
 	status := statusOf(e.Code)
-	if e == errBodyIncomplete {
+	if e == errBodyIncomplete || e == errAbandoned {
 		status = http.StatusRequestTimeout // a 5xx would make a load balancer blame the node for a slow client
 	}
 	p := statusProblem(status, quipu.ProblemPrefix+e.Code.String(), e.Error())

@@ -24,15 +24,28 @@ import (
 // startServer runs a server with an in-memory store on a loopback port until the test ends.
 func startServer(t *testing.T, cfg Config) (addr string, s *Server) {
 	t.Helper()
+	l := listen(t)
+	return l.Addr().String(), startServerOn(t, l, cfg)
+}
+
+func listen(t *testing.T) net.Listener {
+	t.Helper()
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	return l
+}
+
+// startServerOn is like startServer, for the given listener.
+func startServerOn(t *testing.T, l net.Listener, cfg Config) *Server {
+	t.Helper()
 	p, err := pool.New(pool.Config{Store: memstore.New(memstore.Config{})})
 	if err != nil {
 		t.Fatal(err)
 	}
 	cfg.Backend = p
-	if s, err = New(cfg); err != nil {
-		t.Fatal(err)
-	}
-	l, err := net.Listen("tcp", "127.0.0.1:0")
+	s, err := New(cfg)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -51,7 +64,7 @@ func startServer(t *testing.T, cfg Config) (addr string, s *Server) {
 			return stats.Connections.Used == 0 && stats.Large.Used == 0 && stats.Waiting == 0
 		})
 	})
-	return l.Addr().String(), s
+	return s
 }
 
 func dial(t *testing.T, addr string) net.Conn {

@@ -18,4 +18,6 @@
 //     its connection when another needs the memory or the slot.
 //
 // Serve applies steps 2 and 3 to every request. Its caller and the handlers apply the others.
+//
+// After reading a body, a handler also drops the request if its client has given up ([Abandoned]).
 package httpconn

@@ -10,6 +10,7 @@ import (
 	"os"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/limit/budget"
@@ -137,6 +138,7 @@ type conn struct {
 	writing     chan struct{} // full during a Write; valid once http2 is true
 	parent      *conn         // the connection of a stream, or nil
 	frames      frameScanner  // used only by Read
+	lastAsked   time.Time     // used only by Abandoned
 
 	mu          sync.Mutex // net/http also reads on a background goroutine
 	inRequest   bool       // the header is complete

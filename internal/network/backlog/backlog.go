@@ -46,12 +46,18 @@ func (l *Listener) Accept() (net.Conn, error) {
 		}
 		wait, closed := inspect(c)
 		l.recordWait(wait)
-		if !closed || wait < abandonedWait {
+		if !isAbandoned(wait, closed) {
 			return c, nil
 		}
 		c.Close()
 	}
 }
+
+// WasAbandoned reports whether the client of an accepted connection has closed it after a long wait for a response.
+// Input that waits in the kernel can still be read after that. Only Linux reports it.
+func WasAbandoned(c net.Conn) bool { return isAbandoned(inspect(c)) }
+
+func isAbandoned(wait time.Duration, closed bool) bool { return closed && wait >= abandonedWait }
 
 // HoldShort keeps the queue short regardless of the wait, until it is called with false.
 func (l *Listener) HoldShort(hold bool) {

@@ -7,7 +7,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// inspect returns how long a new connection has waited, and whether the client has closed it.
+// inspect returns the time since the last write to c, and whether the client has closed it.
 func inspect(c net.Conn) (wait time.Duration, closed bool) {
 	control(c, func(fd int) {
 		if info, err := unix.GetsockoptTCPInfo(fd, unix.IPPROTO_TCP, unix.TCP_INFO); err == nil {
