@@ -392,6 +392,21 @@ func (f *fixture) sendTracked(method, path, key string) (status int, name string
 	return resp.StatusCode, name
 }
 
+// failFirstAttempt makes the nodes lose the response to the next request, and answer later ones with status.
+// It returns the number of attempts.
+func (f *fixture) failFirstAttempt(status int) *atomic.Int64 {
+	attempts := new(atomic.Int64)
+	for _, n := range f.nodes {
+		n.setHandler(func(w http.ResponseWriter, _ *http.Request) {
+			if attempts.Add(1) == 1 {
+				panic(http.ErrAbortHandler)
+			}
+			w.WriteHeader(status)
+		})
+	}
+	return attempts
+}
+
 // deliveries returns how many times the nodes have received the complete write.
 func (f *fixture) deliveries(name string) int64 {
 	count, ok := f.writes.Load(name)

@@ -31,8 +31,8 @@ const scrapePath = "/v1/tenants/a%2Fb/metrics?max_idle=1h"
 func isLostResponse(status int) bool { return status == http.StatusBadGateway || status == 0 }
 
 // TestLostResponse checks what happens when a node reads a request and closes the connection. The
-// load balancer must retry all reads, OTLP exports, events, reservations, quota batches, and writes
-// that have an Idempotency-Key. Other writes must be delivered only once.
+// load balancer must retry all reads, OTLP exports, events, reservations, quota batches, POST /items, and
+// writes that have an Idempotency-Key. Other writes must be delivered only once.
 func TestLostResponse(t *testing.T) {
 	forEachBalancerAndTLS(t, func(t *testing.T, f *fixture) {
 		const path = "/v1/a%2Fb"
@@ -48,15 +48,13 @@ func TestLostResponse(t *testing.T) {
 			{"POST", "/v1/tenants/t/quota-batch", "", true}, {"POST", "/v1/tenants/t/counters/..%2Fquota-batch", "", false},
 			{"POST", "/v1/tenants/t/consume", "", false}, {"PUT", "/v1/tenants/t/counters/..%2Freservations%2Fr", "", false},
 			{"PUT", "/v1/tenants/t/counters/events", "", false}, {"PUT", "/v1/tenants/t/counters/..%2Fevents", "", false},
+			{"POST", "/items", "", true}, {"POST", "/items?a=b", "", true}, {"POST", "/%69te%6ds", "", true},
+			{"POST", "/%69%74%65%6D%73?", "", true}, {"POST", "/items/a", "", false},
+			{"POST", "/v1/tenants/t/sets/items/items", "", false}, {"PUT", "/v1/tenants/t/sets/items/items/a", "", false},
+			{"DELETE", "/v1/tenants/t/sets/items/items/items", "", false},
+			{"PUT", "/v1/tenants/t/counters/..%2F..%2F..%2F..%2Fitems", "", false},
 		} {
-			var attempts atomic.Int64
-			for _, n := range f.nodes {
-				n.setHandler(func(http.ResponseWriter, *http.Request) {
-					if attempts.Add(1) == 1 {
-						panic(http.ErrAbortHandler)
-					}
-				})
-			}
+			attempts := f.failFirstAttempt(http.StatusOK)
 			status, name := f.sendTracked(c.method, c.path, c.key)
 			wantDeliveries, statusOK := int64(1), isLostResponse(status)
 			if c.wantRetry {
@@ -228,14 +226,7 @@ func testReportedOverload(t *testing.T, key string) {
 	})
 
 	// Lose a response. The connections to the nodes are now reused.
-	var attempts atomic.Int64
-	for _, n := range f.nodes {
-		n.setHandler(func(http.ResponseWriter, *http.Request) {
-			if attempts.Add(1) == 1 {
-				panic(http.ErrAbortHandler)
-			}
-		})
-	}
+	f.failFirstAttempt(http.StatusOK)
 	status, name := f.sendTracked("POST", counterPath, key)
 	succeeded, retried := status == http.StatusOK, f.deliveries(name) > 1
 	if want := key != ""; succeeded != want || retried != want {
@@ -454,21 +445,23 @@ func TestHungNodeDoesNotHoldRequests(t *testing.T) {
 			var plain, retryable sync.WaitGroup
 			defer plain.Wait()
 			defer resume()
-			sendAll := func(wg *sync.WaitGroup, method, key string) {
+			sendAll := func(wg *sync.WaitGroup, method, path, key string) {
 				for range 2 * len(f.nodes) {
 					wg.Go(func() {
-						status, name := f.sendTracked(method, counterPath, key)
-						if status != http.StatusOK || name != "" && key == "" && f.deliveries(name) != 1 {
-							t.Errorf("%s with key %q: got status %d and %d deliveries", method, key, status, f.deliveries(name))
+						status, name := f.sendTracked(method, path, key)
+						if status != http.StatusOK || wg == &plain && f.deliveries(name) != 1 {
+							t.Errorf("%s %s with key %q: got status %d and %d deliveries", method, path, key, status, f.deliveries(name))
 						}
 					})
 				}
 			}
 
 			n.hangUntil.Store(&hang)
-			sendAll(&plain, "POST", "")
-			sendAll(&retryable, "GET", "")
-			sendAll(&retryable, "POST", "k")
+			sendAll(&plain, "POST", counterPath, "")
+			sendAll(&retryable, "GET", counterPath, "")
+			sendAll(&retryable, "POST", counterPath, "k")
+			sendAll(&retryable, "POST", "/items", "")
+			sendAll(&retryable, "POST", "/%69tems", "")
 			retryable.Wait()
 			if n.received.Load() == 0 {
 				t.Error("the hung node received no requests")
