@@ -33,7 +33,7 @@
 //   - [LocalCluster] runs quipu up, whose supervisor starts and restarts the nodes.
 //
 // [RawClient] sends single operations without retrying. [Workload] runs many such clients against a cluster and
-// records their history.
+// records their history. [ItemLoad] sends plain POST /items through a load balancer, and tolerates no failure.
 //
 // # Assertions
 //

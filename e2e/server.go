@@ -188,6 +188,15 @@ func (s *Server) Signal(sig syscall.Signal) {
 	}
 }
 
+// Freeze sends SIGSTOP to the process, and waits until all its threads have stopped. SIGCONT resumes it.
+func (s *Server) Freeze() {
+	s.T.Helper()
+	s.Signal(syscall.SIGSTOP)
+	if _, err := syscall.Wait4(s.Cmd.Process.Pid, nil, syscall.WUNTRACED, nil); err != nil {
+		s.T.Fatal(err)
+	}
+}
+
 // WaitReady waits until /readyz succeeds. It returns false if the process exits first.
 func (s *Server) WaitReady() (ready bool) {
 	s.T.Helper()

@@ -49,10 +49,7 @@ func TestRESPCloseThroughHAProxy(t *testing.T) {
 			// Of two connections to a paused node, HAProxy gives up one. The other is direct, and closes gracefully.
 			abandoned := dialIncrPipeline(t, addr, "abandoned")
 			patient := dialIncrPipeline(t, s.RESPAddr, "patient")
-			s.Signal(syscall.SIGSTOP)
-			if _, err := syscall.Wait4(s.Cmd.Process.Pid, nil, syscall.WUNTRACED, nil); err != nil {
-				t.Fatal(err)
-			}
+			s.Freeze()
 			abandoned.send("")
 			patient.send("")
 			patient.CloseWrite()
