@@ -2,7 +2,7 @@
 # Installs the dependencies of the integration tests on Debian 12. System packages require root.
 # Go, Python, Node.js, Java and Maven must be installed already, in the versions that CONTRIBUTING.md names.
 # etcd, ZooKeeper, Cassandra, Helm, oasdiff, rclone, Redis clients and packages, Schemathesis, the OpenTelemetry
-# Collector and SDKs, FastAPI, Patroni and the Redis source go into the user's cache directory.
+# Collector and SDKs, web frameworks, Patroni and the Redis source go into the user's cache directory.
 set -euo pipefail
 cache=${XDG_CACHE_HOME:-$HOME/.cache}/quipu-test
 redis=7.0.15
@@ -104,6 +104,7 @@ install_python otel-python "$telemetry/otel/python/requirements.txt"
 install_python redis-python "$clients/redis/python/requirements.txt"
 install_python fastapi "$root/examples/services/fastapi/requirements.txt"
 install_python otel-frameworks "$telemetry/otel/frameworks/requirements.txt"
+install_python otel-flask "$telemetry/otel/flask/requirements.txt"
 install_python library-python "$root/clients/python/requirements-dev.txt"
 install_python patroni "$root/e2e/databases/testdata/patroni/requirements.txt"
 
