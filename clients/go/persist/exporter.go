@@ -3,13 +3,11 @@ package persist
 import (
 	"cmp"
 	"context"
-	"crypto/rand"
 	"errors"
 	"fmt"
 	"log/slog"
 	"path/filepath"
 	"slices"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -18,21 +16,17 @@ import (
 	dto "github.com/prometheus/client_model/go"
 
 	"github.com/quipudb/quipu/clients/go/client"
+	"github.com/quipudb/quipu/clients/go/persist/stream"
 	"github.com/quipudb/quipu/clients/go/quipu"
 )
 
 const (
 	defaultInterval     = 5 * time.Second
 	defaultCloseTimeout = 10 * time.Second
-	// refreshInterval is how often unchanged series are exported too. Quipu forgets a stream that is
-	// silent for hours, and would then not count its next increments.
-	refreshInterval = time.Minute
 	// maxScrapeWait is how long a scrape waits for Quipu.
 	maxScrapeWait = time.Second
 	// maxGatherTime is how long a collector may hang before the next Gather begins.
 	maxGatherTime = 30 * time.Second
-	// maxNameBytes limits Config.Service and Config.Node, which are part of each series' name in Quipu.
-	maxNameBytes = 128
 )
 
 // Config configures an [Exporter]. Client, Service and Dir are required.
@@ -67,26 +61,18 @@ func (c *Config) validate() error {
 	invalid := func(field, format string, args ...any) { errs = append(errs, quipu.Invalid(field, format, args...)) }
 	if c.Client == nil {
 		invalid("Client", "is nil: create one with client.New")
-	} else if tenant := c.Client.Tenant(); quipu.IsReserved(tenant) || tenant != strings.TrimSpace(tenant) {
-		invalid("Client", "has the tenant %q: it must not start with an underscore, or start or end with a space", tenant)
+	} else {
+		errs = append(errs, stream.ValidateTenant("Client", c.Client.Tenant()))
 	}
-	checkName := func(field, name string) {
-		if len(name) > maxNameBytes {
-			invalid(field, "has %d bytes: the limit is %d", len(name), maxNameBytes)
-		} else if name != "" {
-			errs = append(errs, quipu.ValidateText(field, name))
-		}
-	}
-	checkName("Service", c.Service)
-	checkName("Node", c.Node)
+	errs = append(errs, stream.ValidateName("Service", c.Service), stream.ValidateName("Node", c.Node))
 	if c.Service == "" {
 		invalid("Service", "is empty: set it to the name that all replicas share")
 	}
 	if c.Dir == "" {
 		invalid("Dir", "is empty: set it to a directory that outlives the process")
 	}
-	if c.Interval < 0 || c.Interval > refreshInterval {
-		invalid("Interval", "is %v: it must be between 0 and %v", c.Interval, refreshInterval)
+	if c.Interval < 0 || c.Interval > stream.RefreshInterval {
+		invalid("Interval", "is %v: it must be between 0 and %v", c.Interval, stream.RefreshInterval)
 	}
 	if c.CloseTimeout < 0 {
 		invalid("CloseTimeout", "is %v: it must not be negative", c.CloseTimeout)
@@ -101,6 +87,7 @@ type Exporter struct {
 	identity identity
 	store    *store
 	status   *status
+	sender   stream.Sender
 
 	gatherTurn chan struct{} // is held across a Gather of the registry and its mirror
 	isScraped  atomic.Bool   // Gather has been called
@@ -139,14 +126,15 @@ func Start(config Config) (*Exporter, error) {
 	e := &Exporter{
 		config: config,
 		identity: identity{
-			Version: formatVersion, Tenant: config.Client.Tenant(),
-			Service: config.Service, Node: config.Node, Instance: rand.Text(), Boot: bootID(),
+			Version: formatVersion, Boot: stream.BootID(),
+			Source: stream.NewSource(config.Client.Tenant(), config.Service, config.Node),
 		},
 		status:     newStatus(cmp.Or(config.Logger, slog.Default())),
 		gatherTurn: make(chan struct{}, 1),
 		wake:       make(chan struct{}, 1),
 		nextRound:  make(chan struct{}),
 	}
+	e.sender = stream.Sender{Transport: config.Client.Transport(), Reporter: e.status}
 	registry := prometheus.DefaultRegisterer
 	if config.Registry != nil {
 		registry = config.Registry
@@ -210,7 +198,7 @@ func (e *Exporter) gatherLoop(ctx context.Context) {
 	defer ticker.Stop()
 	for first := true; ; first = false {
 		if err := e.gather(ctx, maxGatherTime, new(gathered)); ctx.Err() == nil {
-			e.status.report(skipFailure, err)
+			e.status.Report(stream.SkipFailure, err)
 		}
 		e.requestRound()
 		select {
@@ -227,8 +215,8 @@ func (e *Exporter) gatherLoop(ctx context.Context) {
 
 func (e *Exporter) maintain() {
 	unsaved, damage := e.store.maintain()
-	e.status.report(fileFailure, unsaved)
-	e.status.report(damageFailure, damage)
+	e.status.Report(stream.FileFailure, unsaved)
+	e.status.Report(stream.DamageFailure, damage)
 }
 
 var errCollectorHangs = errors.New("a collector of the registry did not finish in time")
@@ -288,30 +276,30 @@ func (e *Exporter) exportLoop(ctx context.Context) {
 		e.nextRound = make(chan struct{})
 		e.roundMu.Unlock()
 		if f, err := e.round(ctx); ctx.Err() == nil {
-			e.status.report(f, err)
+			e.status.Report(f, err)
 		}
 		close(done)
 	}
 }
 
 // round exports the store and the files of dead processes, and then reads the totals that are still needed.
-func (e *Exporter) round(ctx context.Context) (failure, error) {
+func (e *Exporter) round(ctx context.Context) (stream.Failure, error) {
 	isScraped := e.isScraped.Load() // before the takeover, which must find the file of a process that ended before it
-	refresh := time.Since(e.refreshed) >= refreshInterval
+	refresh := time.Since(e.refreshed) >= stream.RefreshInterval
 	points, _, err := e.exportOwn(ctx, refresh)
 	if err != nil {
-		return exportFailure, err
+		return stream.ExportFailure, err
 	}
 	if refresh {
 		e.refreshed = time.Now()
 	}
 	if err := e.takeOver(ctx); err != nil {
-		return exportFailure, err
+		return stream.ExportFailure, err
 	}
 	if e.config.Node != "" {
-		return restoreFailure, e.restore(ctx, points, isScraped)
+		return stream.RestoreFailure, e.restore(ctx, points, isScraped)
 	}
-	return failure{}, nil
+	return stream.Failure{}, nil
 }
 
 // Gather implements [prometheus.Gatherer]. Without Config.Node, it returns what the registry does.

@@ -28,10 +28,11 @@ import (
 	"os"
 	"path/filepath"
 	"runtime"
-	"strings"
 	"sync/atomic"
 	"time"
 	"unsafe"
+
+	"github.com/quipudb/quipu/clients/go/persist/stream"
 )
 
 const (
@@ -62,16 +63,9 @@ const (
 
 // identity says for whom a process counts.
 type identity struct {
-	Version               int
-	Tenant, Service, Node string
-	Instance              string // random; OTLP's service.instance.id
-	Boot                  string `json:",omitempty"` // see bootID
-}
-
-// bootID identifies the current run of the kernel. It is empty except on Linux.
-func bootID() string {
-	id, _ := os.ReadFile("/proc/sys/kernel/random/boot_id")
-	return strings.TrimSpace(string(id))
+	Version int
+	stream.Source
+	Boot string `json:",omitempty"` // see stream.BootID
 }
 
 // slot is a range of a file, in bytes.
@@ -283,12 +277,12 @@ func decodeFile(data []byte) (*fileContents, error) {
 		return &fileContents{damage: errors.New("its first record is damaged, so none of it can be used")}, nil
 	}
 	c.used, c.time = size, int64(header[timeWord].Load())
-	c.hasOffered = c.Boot != "" && c.Boot == bootID()
+	c.hasOffered = c.Boot != "" && c.Boot == stream.BootID()
 	var intact uint64
 	for at := size; at < len(data); at += max(size, wordBytes) {
 		var d description
 		var b block
-		if b.words, size = decodeRecord(data[at:], &d); size == 0 || len(b.words) != d.words() {
+		if b.words, size = decodeRecord(data[at:], &d); size == 0 || len(b.words) != blockWords(&d) {
 			continue
 		}
 		v := b.load()
@@ -316,7 +310,7 @@ func decodeFile(data []byte) (*fileContents, error) {
 func (p *point) decodeOffered(data []byte, at int) (size int) {
 	var text json.RawMessage
 	words, size := decodeRecord(data[at:], &text)
-	if string(text) != offeredText || len(words) != p.description.words()-sumWord {
+	if string(text) != offeredText || len(words) != blockWords(p.description)-sumWord {
 		return 0
 	}
 	p.offered = loadValues(words)

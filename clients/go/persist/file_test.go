@@ -18,10 +18,13 @@ import (
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/quipudb/quipu/clients/go/persist/stream"
 )
 
 var testIdentity = identity{
-	Version: formatVersion, Tenant: "t", Service: "shop", Node: "web1", Instance: "1", Boot: bootID(),
+	Version: formatVersion, Boot: stream.BootID(),
+	Source: stream.Source{Tenant: "t", Service: "shop", Node: "web1", Instance: "1"},
 }
 
 type testFactory struct {
@@ -65,10 +68,10 @@ func mustDecode(t testing.TB, data []byte) (_ map[string]float64, damage error) 
 	}
 	got := make(map[string]float64)
 	for _, p := range c.pending {
-		if s := p.sample(p.Kind); p.Kind == counterKind {
-			got[p.key()] = s.sum
+		if s := p.sample(p.Kind); p.Kind == stream.Counter {
+			got[p.Key()] = s.sum
 		} else {
-			got[p.key()] = float64(s.count())
+			got[p.Key()] = float64(s.count())
 		}
 	}
 	return got, c.damage
@@ -347,7 +350,9 @@ func FuzzDecodeFile(f *testing.F) {
 		if err != nil || c.used == 0 {
 			return
 		}
-		encodePoints(c.identity, c.pending, time.Now())
+		for _, p := range c.pending {
+			stream.Encode(c.Source, []stream.Point{p.exported()}, time.Now())
+		}
 		shrunk, err := decodeFile(data[:c.used])
 		if err != nil || len(shrunk.pending) != len(c.pending) || (shrunk.damage == nil) != (c.damage == nil) {
 			t.Fatalf("shrinking changes %+v to %+v (error: %v)", c, shrunk, err)
@@ -366,7 +371,9 @@ func TestChurnKeepsTheHeapFlat(t *testing.T) {
 		}
 		c.Reset()
 		points, _ := f.store.snapshot()
-		f.store.update(points, func(p point) { p.series.acknowledge(p.values) })
+		for _, p := range points {
+			p.series.SetOutcome(p.values.exported(), stream.Accepted)
+		}
 		runtime.GC()
 		f.store.free(true /* isComplete */)
 		if runtime.ReadMemStats(&last); round == 0 {
@@ -416,7 +423,7 @@ func TestOfferedValuesAreNotAlwaysTrusted(t *testing.T) {
 	shrunk := intact[:bytes.LastIndex(intact, []byte(marker))] // as release 0.1.0 does
 	for i, data := range [][]byte{intact, otherBoot, shrunk} {
 		c, err := decodeFile(data)
-		if err != nil || c.damage != nil || c.hasOffered != (i == 0 && bootID() != "") {
+		if err != nil || c.damage != nil || c.hasOffered != (i == 0 && stream.BootID() != "") {
 			t.Errorf("file %d: got %+v (error: %v)", i, c, err)
 		}
 	}

@@ -11,6 +11,8 @@ import (
 	dto "github.com/prometheus/client_model/go"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
+
+	"github.com/quipudb/quipu/clients/go/persist/stream"
 )
 
 // metric is the part of a persistent counter or histogram that callers and the registry see. If it is deleted from its
@@ -50,7 +52,7 @@ func (m *metric) Write(out *dto.Metric) error {
 		s.cumulative[i] -= n
 	}
 	out.Label = m.labels
-	if m.series.Kind == counterKind {
+	if m.series.Kind == stream.Counter {
 		out.Counter = &dto.Counter{Value: &s.sum, Exemplar: m.exemplars[0].Load(), CreatedTimestamp: m.created}
 		return nil
 	}

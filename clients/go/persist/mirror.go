@@ -13,6 +13,7 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/quipudb/quipu/clients/go/persist/internal/process"
+	"github.com/quipudb/quipu/clients/go/persist/stream"
 )
 
 // predates reports whether a creation time is zero, or before a time that this process has taken.
@@ -85,11 +86,11 @@ func kindOf(family *dto.MetricFamily) (_ kind, ok bool) {
 	}
 	switch family.GetType() {
 	case dto.MetricType_COUNTER:
-		return counterKind, true
+		return stream.Counter, true
 	case dto.MetricType_HISTOGRAM:
-		return histogramKind, true
+		return stream.Histogram, true
 	case dto.MetricType_SUMMARY:
-		return summaryKind, true
+		return stream.Summary, true
 	}
 	return "", false
 }
@@ -97,7 +98,7 @@ func kindOf(family *dto.MetricFamily) (_ kind, ok bool) {
 // mirrorMetric returns the series that follows m, or nil.
 func (st *store) mirrorMetric(name string, k kind, m *dto.Metric, read time.Time, result *mirrorResult) *series {
 	current, bounds := readSample(k, m)
-	if k == counterKind && (current.sum < 0 || math.IsNaN(current.sum) || math.IsInf(current.sum, 0)) {
+	if k == stream.Counter && (current.sum < 0 || math.IsNaN(current.sum) || math.IsInf(current.sum, 0)) {
 		return nil // its collector has no value at the moment
 	}
 	var created time.Time
@@ -180,11 +181,11 @@ func createdOf(m *dto.Metric) *timestamppb.Timestamp {
 // readSample returns the value of m, and the finite bounds of a histogram.
 func readSample(k kind, m *dto.Metric) (s sample, bounds []float64) {
 	switch k {
-	case counterKind:
+	case stream.Counter:
 		s = sample{m.GetCounter().GetValue(), []uint64{0}}
-	case summaryKind:
+	case stream.Summary:
 		s = sample{m.GetSummary().GetSampleSum(), []uint64{m.GetSummary().GetSampleCount()}}
-	case histogramKind:
+	case stream.Histogram:
 		h := m.GetHistogram()
 		for _, b := range h.GetBucket() {
 			if !math.IsInf(b.GetUpperBound(), 1) {
@@ -200,7 +201,7 @@ func readSample(k kind, m *dto.Metric) (s sample, bounds []float64) {
 // follow adds the growth of the original since the previous call.
 func (s *series) follow(current sample, created, read time.Time) {
 	o := &s.original
-	fell := o.cumulative != nil && current.count() < o.count() || s.Kind == counterKind && current.sum < o.sum
+	fell := o.cumulative != nil && current.count() < o.count() || s.Kind == stream.Counter && current.sum < o.sum
 	// A creation time that is computed from an uptime changes at each Gather, but stays in the past.
 	recreated := !created.Equal(o.created) && !created.Before(o.read)
 	if fell || recreated { // it has started again from 0, as after a deletion from its vector

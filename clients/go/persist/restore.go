@@ -19,6 +19,7 @@ import (
 	"unicode/utf8"
 
 	"github.com/quipudb/quipu/clients/go/client"
+	"github.com/quipudb/quipu/clients/go/persist/stream"
 	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/clients/go/transport"
 )
@@ -79,9 +80,9 @@ func (e *Exporter) readAllTotals(ctx context.Context) (totals, error) {
 	err := e.config.Client.Transport().Do(ctx, transport.Request{
 		Method:    http.MethodGet,
 		Path:      "/v1/tenants/" + strings.ReplaceAll(url.PathEscape(e.identity.Tenant), ".", "%2E") + "/metrics",
-		Query:     url.Values{"label": {jobLabel + "=" + e.identity.Service, instanceLabel + "=" + e.identity.Node}},
+		Query:     url.Values{"label": {stream.JobLabel + "=" + e.identity.Service, stream.InstanceLabel + "=" + e.identity.Node}},
 		MediaType: "text/plain",
-		OnFailure: e.status.reportPersisting(ctx, restoreFailure),
+		OnFailure: stream.ReportPersisting(ctx, e.status, stream.RestoreFailure),
 	}, nil, &text)
 	if err != nil {
 		return nil, fmt.Errorf("read the node's totals: %w", err)
@@ -124,7 +125,7 @@ func (st *store) setBases(points []point, ts totals) (missing error) {
 		if b.total == nil {
 			b = &base{total: new(total)}
 			missing = fmt.Errorf("the series %s starts from 0, because Quipu has rejected it, or keeps it with "+
-				"fewer labels: see the labels and the limits in Quipu's OTLP reference", p.key())
+				"fewer labels: see the labels and the limits in Quipu's OTLP reference", p.Key())
 		}
 		p.series.base.Store(b)
 	}
@@ -158,7 +159,7 @@ func (st *store) populate() {
 		if vec == nil || v.populated.Swap(r) == r {
 			continue
 		}
-		name, _ := translateName(v.name, v.kind)
+		name, _ := stream.TranslateName(v.name, v.kind)
 		if st.hasFreed(name) {
 			continue // the service may have deleted any of them
 		}
@@ -177,5 +178,5 @@ func (st *store) populate() {
 	}
 }
 
-// isAltered reports whether translateLabels may have replaced a character of a label's value.
+// isAltered reports whether stream.TranslateLabels may have replaced a character of a label's value.
 func isAltered(l quipu.Label) bool { return strings.ContainsRune(l.Value, utf8.RuneError) }

@@ -13,10 +13,9 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	dto "github.com/prometheus/client_model/go"
 	"google.golang.org/protobuf/types/known/timestamppb"
-)
 
-// maxSeries bounds the memory of a store. By default, Quipu accepts no more streams from a whole tenant.
-const maxSeries = 1_000_000
+	"github.com/quipudb/quipu/clients/go/persist/stream"
+)
 
 // store holds the series of one registry, and keeps them in a file if it can. It is safe for concurrent use.
 //
@@ -80,7 +79,7 @@ func storeOf(r prometheus.Registerer) (*store, error) {
 			"instead of wrapping the registry, set Namespace and ConstLabels in the metric's options", r)
 	}
 	st := &store{
-		registry: registry, maxSeries: maxSeries,
+		registry: registry, maxSeries: stream.MaxSeries,
 		bySource: make(map[string]*series), families: make(map[string]*family),
 		metrics: make(map[*timestamppb.Timestamp]metricRef),
 	}
@@ -157,7 +156,7 @@ func (st *store) drainVectors() {
 // claim returns Quipu's name for a metric, and adds its family. It fails if another metric has the same name in Quipu,
 // as the counters "jobs" and "jobs_total" do, because Quipu would add them up. The caller must hold st.mu.
 func (st *store) claim(name string, k kind) (string, error) {
-	translated, err := translateName(name, k)
+	translated, err := stream.TranslateName(name, k)
 	if err != nil {
 		return "", err
 	}
@@ -189,7 +188,7 @@ func (st *store) mayHaveFreed(name string, created time.Time) bool {
 // wasCopied reports whether v has series that may have been copied during an earlier registration. They must not be
 // counted again.
 func (st *store) wasCopied(v *vector) bool {
-	name, _ := translateName(v.name, v.kind)
+	name, _ := stream.TranslateName(v.name, v.kind)
 	return slices.ContainsFunc(collect(v.original), func(m prometheus.Metric) bool {
 		value := valueOf(m)
 		s := st.find(v.name, value.Label)
@@ -277,7 +276,7 @@ func (st *store) add(s *series, name string, labels []*dto.LabelPair) (err error
 	if s.Name, err = st.claim(name, s.Kind); err != nil {
 		return err
 	}
-	s.Labels, s.Start = translateLabels(labels), st.nextStart()
+	s.Labels, s.Start = stream.TranslateLabels(labels), st.nextStart()
 	s.source, s.family = sourceKey(name, labels), st.families[s.Name]
 	s.hasPredecessor = st.bySource[s.source] != nil
 	st.series = append(st.series, s)
@@ -346,7 +345,7 @@ func (st *store) save(s *series) error {
 	if err != nil {
 		return fmt.Errorf("describe %s: %w", s.Name, err)
 	}
-	b, err := st.file.addSeries(text, s.words())
+	b, err := st.file.addSeries(text, blockWords(&s.description))
 	if err != nil {
 		st.fileErr = err
 		return err
@@ -433,15 +432,6 @@ func (st *store) snapshot() ([]point, time.Time) {
 		st.file.setTime(now)
 	}
 	return points, now
-}
-
-// update calls f for each point, with the lock that guards its series.
-func (st *store) update(points []point, f func(point)) {
-	st.mu.Lock()
-	defer st.mu.Unlock()
-	for _, p := range points {
-		f(p)
-	}
 }
 
 // ownPath returns the path of the file, or "".

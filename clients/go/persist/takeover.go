@@ -26,6 +26,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"github.com/quipudb/quipu/clients/go/persist/stream"
 )
 
 var errLocked = errors.New("the file is in use")
@@ -115,20 +117,20 @@ func (e *Exporter) shrinkDeadFiles() {
 // node. It reports the other failures, because they must not keep the node from being restored.
 func (e *Exporter) takeOver(ctx context.Context) error {
 	paths, err := e.otherFiles()
-	e.status.report(fileFailure, err)
+	e.status.Report(stream.FileFailure, err)
 	for _, path := range paths {
 		f, err := openDeadFile(path)
-		e.status.report(fileFailure, err)
+		e.status.Report(stream.FileFailure, err)
 		if f == nil {
 			continue
 		}
 		err = e.finish(ctx, f)
 		f.Close()
 		sameNode := f.Tenant == e.identity.Tenant && f.Service == e.identity.Service && f.Node == e.identity.Node
-		if err != nil && (sameNode || !isRefusal(err)) {
+		if err != nil && (sameNode || !stream.IsRefusal(err)) {
 			return err
 		}
-		e.status.report(exportFailure, err)
+		e.status.Report(stream.ExportFailure, err)
 	}
 	return nil
 }
@@ -145,10 +147,10 @@ func (e *Exporter) finish(ctx context.Context, f *deadFile) error {
 		return fmt.Errorf("%s: %w", f.Name(), err)
 	}
 	if f.damage != nil {
-		e.status.report(damageFailure, fmt.Errorf("%s: %w", f.Name(), f.damage))
+		e.status.Report(stream.DamageFailure, fmt.Errorf("%s: %w", f.Name(), f.damage))
 	}
 	if err := os.Remove(f.Name()); !errors.Is(err, os.ErrNotExist) {
-		e.status.report(fileFailure, err)
+		e.status.Report(stream.FileFailure, err)
 	}
 	return nil
 }
@@ -171,15 +173,15 @@ func (e *Exporter) exportFile(ctx context.Context, f *deadFile, at time.Time) er
 			return err
 		}
 	}
-	for chunk := range slices.Chunk(f.pending, pointsPerRequest) {
+	for chunk := range slices.Chunk(f.pending, stream.PointsPerRequest) {
 		if err := f.recordOffered(chunk); err != nil {
 			return err
 		}
-		rejected, err := e.export(ctx, f.identity, chunk, at)
+		rejected, err := e.send(ctx, f.identity, chunk, at)
 		if err != nil {
 			return err
 		}
-		e.status.reportRejection(rejected)
+		e.status.ReportRejection(rejected)
 	}
 	return nil
 }
@@ -193,12 +195,12 @@ func (e *Exporter) repeatOffered(ctx context.Context, f *deadFile, before time.T
 	for i, p := range f.pending {
 		points[i] = p.repeated()
 	}
-	for chunk := range slices.Chunk(points, pointsPerRequest) {
-		rejected, err := e.export(ctx, f.identity, chunk, before.Add(-time.Nanosecond))
+	for chunk := range slices.Chunk(points, stream.PointsPerRequest) {
+		rejected, err := e.send(ctx, f.identity, chunk, before.Add(-time.Nanosecond))
 		if err != nil {
 			return false, err
 		}
-		isRejected = isRejected || rejected.points > 0
+		isRejected = isRejected || rejected.Points > 0
 	}
 	return isRejected, nil
 }

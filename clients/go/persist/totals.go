@@ -8,6 +8,7 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/quipudb/quipu/clients/go/persist/stream"
 	"github.com/quipudb/quipu/clients/go/quipu"
 )
 
@@ -64,7 +65,7 @@ var labelUnescaper = strings.NewReplacer(`\\`, `\`, `\"`, `"`)
 
 // add adds one of Quipu's counters to its total. It ignores a counter that no export can have caused.
 func (ts totals) add(metric string, labels []quipu.Label, value quipu.Decimal) {
-	labels = slices.DeleteFunc(labels, func(l quipu.Label) bool { return l.Name == jobLabel || l.Name == instanceLabel })
+	labels = slices.DeleteFunc(labels, func(l quipu.Label) bool { return l.Name == stream.JobLabel || l.Name == stream.InstanceLabel })
 	whole := uint64(max(value.Floor(), 0))
 	if strings.HasSuffix(metric, "_total") {
 		ts.create(metric, labels).sum = value
@@ -108,14 +109,14 @@ func (ts totals) find(d *description) *total {
 func counterNames(d *description, id identity) (names []string) {
 	add := func(suffix string, more ...quipu.Label) {
 		labels := slices.Concat(d.Labels, more, []quipu.Label{
-			{Name: jobLabel, Value: id.Service}, {Name: instanceLabel, Value: id.Node},
+			{Name: stream.JobLabel, Value: id.Service}, {Name: stream.InstanceLabel, Value: id.Node},
 		})
 		slices.SortFunc(labels, func(a, b quipu.Label) int { return strings.Compare(a.Name, b.Name) })
 		if name := quipu.AppendLabels([]byte(d.Name+suffix), labels); len(name) <= quipu.MaxNameBytes {
 			names = append(names, string(name))
 		}
 	}
-	if d.Kind == counterKind {
+	if d.Kind == stream.Counter {
 		add("")
 		return names
 	}

@@ -13,6 +13,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	dto "github.com/prometheus/client_model/go"
 
+	"github.com/quipudb/quipu/clients/go/persist/stream"
 	"github.com/quipudb/quipu/clients/go/quipu"
 )
 
@@ -57,8 +58,8 @@ func isPersistent(vec *prometheus.MetricVec) bool {
 
 // The types of the series in the vectors that client_golang creates.
 var ordinaryTypes = map[reflect.Type]kind{
-	reflect.TypeOf(prometheus.NewCounter(prometheus.CounterOpts{Name: "a"})):     counterKind,
-	reflect.TypeOf(prometheus.NewHistogram(prometheus.HistogramOpts{Name: "a"})): histogramKind,
+	reflect.TypeOf(prometheus.NewCounter(prometheus.CounterOpts{Name: "a"})):     stream.Counter,
+	reflect.TypeOf(prometheus.NewHistogram(prometheus.HistogramOpts{Name: "a"})): stream.Histogram,
 }
 
 // inspectVector describes a vector. client_golang exports little of it, so this creates a series, reads it, and deletes
@@ -181,7 +182,7 @@ func (v *vector) variableLabels(pairs []*dto.LabelPair) prometheus.Labels {
 // newMetric returns a persistent metric with the given constant and variable labels.
 func (v *vector) newMetric(labels []*dto.LabelPair) prometheus.Metric {
 	var m prometheus.Metric = new(counter)
-	if v.kind == histogramKind {
+	if v.kind == stream.Histogram {
 		m = new(histogram)
 	}
 	v.store.initMetric(metricOf(m), v, labels)
@@ -236,16 +237,16 @@ func (v *vector) drain(vec *prometheus.MetricVec, m prometheus.Metric) prometheu
 	return labels
 }
 
-// labelsOf is the reverse of translateLabels. ok is false if the vector cannot have such a series, because it has other
+// labelsOf is the reverse of stream.TranslateLabels. ok is false if the vector cannot have such a series, because it has other
 // label names or other constant labels.
 func (v *vector) labelsOf(stored []quipu.Label) (pairs []*dto.LabelPair, ok bool) {
 	blank := prometheus.MakeLabelPairs(v.desc, make([]string, len(v.labelNames)))
 	pairs = slices.Clone(blank)
-	for i, name := range translateLabelNames(blank) {
+	for i, name := range stream.TranslateLabelNames(blank) {
 		found := slices.IndexFunc(stored, func(l quipu.Label) bool { return l.Name == name })
 		if found >= 0 && slices.Contains(v.labelNames, blank[i].GetName()) {
 			pairs[i] = &dto.LabelPair{Name: blank[i].Name, Value: &stored[found].Value}
 		}
 	}
-	return pairs, slices.Equal(translateLabels(pairs), stored)
+	return pairs, slices.Equal(stream.TranslateLabels(pairs), stored)
 }

@@ -24,7 +24,7 @@ const (
 var layers = [][]string{
 	{"clients/go/quipu"},
 	{"clients/go/transport"},
-	{"clients/go/client"},
+	{"clients/go/client", "clients/go/persist/stream"},
 	{"internal/invariants", "internal/naming", "internal/reload", "internal/reuse", "internal/timeline"},
 	{"internal/spelling", "internal/store"},
 	{"internal/background", "internal/limit", "internal/wire"},

@@ -1,4 +1,4 @@
-package persist
+package stream
 
 // Quipu translates the names that it receives; see docs/reference/otlp.md. To find a series among Quipu's totals, this
 // package does the translation first, and sends only names that Quipu leaves as they are.
@@ -16,13 +16,13 @@ import (
 	"github.com/quipudb/quipu/clients/go/quipu"
 )
 
-// The labels that hold Config.Service and Config.Node.
-const jobLabel, instanceLabel = "job", "instance"
+// The labels that hold Source.Service and Source.Node.
+const JobLabel, InstanceLabel = "job", "instance"
 
-// translateName returns Quipu's name for a metric. For example, it appends "_total" to a counter's name.
-func translateName(name string, k kind) (string, error) {
+// TranslateName returns Quipu's name for a metric. For example, it appends "_total" to a counter's name.
+func TranslateName(name string, k Kind) (string, error) {
 	m := otlptranslator.Metric{Name: name, Type: otlptranslator.MetricTypeHistogram}
-	if k == counterKind {
+	if k == Counter {
 		m.Type = otlptranslator.MetricTypeMonotonicCounter
 	}
 	namer := otlptranslator.MetricNamer{WithMetricSuffixes: true}
@@ -33,10 +33,10 @@ func translateName(name string, k kind) (string, error) {
 	return translated, nil
 }
 
-// translateLabels returns Quipu's labels for a series, sorted by name. It omits those without a value.
-func translateLabels(pairs []*dto.LabelPair) []quipu.Label {
+// TranslateLabels returns Quipu's labels for a series, sorted by name. It omits those without a value.
+func TranslateLabels(pairs []*dto.LabelPair) []quipu.Label {
 	var labels []quipu.Label
-	for i, name := range translateLabelNames(pairs) {
+	for i, name := range TranslateLabelNames(pairs) {
 		if value := pairs[i].GetValue(); value != "" {
 			labels = append(labels, quipu.Label{Name: name, Value: translateLabelValue(value)})
 		}
@@ -47,9 +47,9 @@ func translateLabels(pairs []*dto.LabelPair) []quipu.Label {
 
 var separators = regexp.MustCompile(`[^a-zA-Z0-9]+`)
 
-// translateLabelNames returns Quipu's name for each of pairs. As in Prometheus, a name that is
+// TranslateLabelNames returns Quipu's name for each of pairs. As in Prometheus, a name that is
 // taken gets the prefix "exported_". A metric's own label job thus does not merge its series.
-func translateLabelNames(pairs []*dto.LabelPair) []string {
+func TranslateLabelNames(pairs []*dto.LabelPair) []string {
 	names := make([]string, 0, len(pairs))
 	for _, pair := range pairs {
 		name := pair.GetName()
@@ -59,7 +59,7 @@ func translateLabelNames(pairs []*dto.LabelPair) []string {
 		if !quipu.IsLabelName(name) || name == "_" {
 			name = "key_" + strings.TrimPrefix(name, "_")
 		}
-		for name == jobLabel || name == instanceLabel || slices.Contains(names, name) {
+		for name == JobLabel || name == InstanceLabel || slices.Contains(names, name) {
 			name = "exported_" + strings.TrimPrefix(name, "_")
 		}
 		names = append(names, name)
