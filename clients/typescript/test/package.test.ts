@@ -37,6 +37,13 @@ test("the README's commands install the package from a clone, and its examples w
   assert.ok(!existsSync(join(cwd, 'node_modules/ioredis')));
   await run(process.execPath, ['-e', "new (require('quipu-client').Client)()"], { cwd });
 
+  symlinkSync(join(PACKAGE, 'node_modules/prom-client'), join(cwd, 'node_modules/prom-client'));
+  const count = "new client.Counter({ name: 'c', help: 'help' }).inc(); console.log(await client.register.metrics());";
+  writeFileSync(join(cwd, 'persist.mjs'), readmeBlocks('js')[0] + count);
+  const persistEnv = { PROMETHEUS_MULTIPROC_DIR: tempDir() };
+  await run(process.execPath, ['persist.mjs'], { cwd, env: persistEnv });
+  assert.match((await run(process.execPath, ['persist.mjs'], { cwd, env: persistEnv })).stdout, /^c 2$/m);
+
   for (const name of ['ioredis', '@types']) {
     symlinkSync(join(PACKAGE, 'node_modules', name), join(cwd, 'node_modules', name));
   }

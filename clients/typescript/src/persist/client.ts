@@ -1,5 +1,4 @@
 // The parts of prom-client and @prometheus-io/client on which this package relies. Some are not in their public types.
-import type { Kind } from './format.js';
 
 /** Labels as the service passes them. The client converts their values to strings when it shows them. */
 export type GivenLabels = Record<string, unknown>;
@@ -40,7 +39,6 @@ export interface Collector {
 }
 
 export interface Metric extends Collector {
-  type?: Kind;
   help: string;
   labelNames: string[];
   upperBounds?: number[];
@@ -105,5 +103,6 @@ export function checkClient(exports: unknown): Client {
   }
   const client = exports as Client;
   if (!client.AggregatorRegistry?.aggregate) throw new Error('it has no method AggregatorRegistry.aggregate');
+  if (!client.register?._defaultLabels) throw new Error('its registry has no property _defaultLabels');
   return client;
 }

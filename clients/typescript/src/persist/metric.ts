@@ -2,14 +2,16 @@ import type { Collector, GivenLabels, Metric, Registry } from './client.js';
 import { type Kind, stringLabels } from './format.js';
 import type { Series, Writer } from './writer.js';
 
-/** The client's default metrics set these counters in the function `collect` of a third one. */
-const COLLECTED_ELSEWHERE = /process_cpu_(system_)?seconds_total$/;
-
 const tracked = new WeakMap<Collector, PersistedMetric>();
 
-/** Starts to persist a metric that is being constructed. */
+/** Starts to persist a metric, unless that has been done. */
 export function track(metric: Metric, kind: Kind, writer: Writer): void {
-  if (!COLLECTED_ELSEWHERE.test(metric.name)) tracked.set(metric, new PersistedMetric(metric, kind, writer));
+  if (!isProcessCpu(metric)) tracked.getOrInsertComputed(metric, () => new PersistedMetric(metric, kind, writer));
+}
+
+/** Finds the two default metrics that the function `collect` of a third one sets. Their names can have a prefix. */
+function isProcessCpu({ name, help }: Metric): boolean {
+  return /process_cpu_(system_)?seconds_total$/.test(name) && /^Total (user and )?system CPU time/.test(help);
 }
 
 /**
@@ -19,6 +21,14 @@ export function track(metric: Metric, kind: Kind, writer: Writer): void {
 export function persisted(metric: Collector): PersistedMetric | undefined {
   return metric.collect ? undefined : tracked.get(metric);
 }
+
+/** A tree with one level per label. Walking it is faster than joining the values into a key at each increment. */
+interface LabelNode {
+  children: Map<string | number | undefined, LabelNode> | undefined;
+  series: Series | undefined;
+}
+
+const newNode = (): LabelNode => ({ children: undefined, series: undefined });
 
 /** Connects a metric of the client to its series in this thread's file. */
 export class PersistedMetric {
@@ -30,7 +40,7 @@ export class PersistedMetric {
   /** An OpenMetrics registry removes "_total" from the name of a counter at the first scrape. */
   readonly #declaredName: string;
   readonly #writer: Writer;
-  readonly #series = new Map<string, Series>();
+  readonly #root = newNode();
   #bounds: number[] | undefined;
 
   constructor(metric: Metric, kind: Kind, writer: Writer) {
@@ -41,7 +51,7 @@ export class PersistedMetric {
   }
 
   get hasSeries(): boolean {
-    return this.#series.size > 0;
+    return this.#root.children !== undefined || this.#root.series !== undefined;
   }
 
   /** The names that its series can have in the files. A counter may have counted before its format was chosen. */
@@ -68,24 +78,21 @@ export class PersistedMetric {
 
   #find(labels: GivenLabels): Series {
     const { labelNames, help } = this.#metric;
-    let id = '';
+    let node = this.#root;
     for (const name of labelNames) {
       const value = labels[name];
-      const text = `${value}`;
-      id += value === undefined ? ',' : `${text.length}:${text}`;
+      const isPlain = typeof value === 'string' || typeof value === 'number' || value === undefined;
+      node.children ??= new Map();
+      node = node.children.getOrInsertComputed(isPlain ? value : `${value}`, newNode);
     }
-    let series = this.#series.get(id);
-    if (!series) {
-      series = this.#writer.series({
-        metric: this.#declaredName,
-        name: this.#shownName(),
-        help: `${help}`,
-        labels: stringLabels(labels, labelNames),
-        bounds: this.bounds,
-      });
-      this.#series.set(id, series);
-    }
-    return series;
+    node.series ??= this.#writer.series({
+      metric: this.#declaredName,
+      name: this.#shownName(),
+      help: `${help}`,
+      labels: stringLabels(labels, labelNames),
+      bounds: this.bounds,
+    });
+    return node.series;
   }
 
   #shownName(): string {

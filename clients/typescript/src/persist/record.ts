@@ -26,9 +26,10 @@ function patchLifecycle(prototype: Metric, kind: Kind, directory: Directory): vo
   const { reset, remove } = prototype;
   prototype.reset = function () {
     reset.call(this);
-    // The constructor calls reset before it sets the type.
-    if (this.type === undefined) track(this, kind, directory.writers[kind]);
-    else warnIfCounted(this, 'reset');
+    // Every constructor calls reset. Afterward, it copies inc or observe to the metric. A metric that has its copy and
+    // is not tracked is older than the patch, and keeps calling the original.
+    if (!Object.hasOwn(this, 'inc') && !Object.hasOwn(this, 'observe')) track(this, kind, directory.writers[kind]);
+    warnIfCounted(this, 'reset');
   };
   prototype.remove = function (...labels) {
     remove.apply(this, labels);
