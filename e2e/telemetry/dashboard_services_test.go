@@ -4,7 +4,9 @@ package telemetry
 
 import (
 	"fmt"
+	"maps"
 	"net/http"
+	"slices"
 	"strconv"
 	"strings"
 	"testing"
@@ -261,6 +263,61 @@ func testDashboardPrometheusServices(t *testing.T) {
 	exportPrometheus(s, now, "only routes", histogram+"4 handler=/a")
 	followService(b, "only routes")
 	b.wait(`text('#service-status, #current-errors, #current-error-rate, #total-error-rate')`, "|–|–|–")
+}
+
+// testDashboardMiddleware sends the series that each middleware has by default after two successes and an exception.
+func testDashboardMiddleware(t *testing.T) {
+	s, b := startWithTab(t, "#services?tenant=default", "")
+	const duration = "http_request_duration_seconds "
+	services := map[string]struct{ series, routes []string }{
+		"django": {[]string{
+			"django_http_responses_total_by_status_total 2 status=200",
+			"django_http_responses_total_by_status_total 1 status=500",
+			"django_http_responses_total_by_status_view_method_total 2 method=GET status=200 view=shop.item",
+			"django_http_responses_total_by_status_view_method_total 1 method=GET status=500 view=shop.pay",
+			"django_http_requests_latency_including_middlewares_seconds 3",
+			"django_http_requests_latency_seconds_by_view_method 2 method=GET view=shop.item",
+			"django_http_requests_latency_seconds_by_view_method 2 method=GET view=shop.pay", // observed twice
+		}, []string{"GET shop.pay|1|1|100%|20 ms", "GET shop.item|2|0|0%|20 ms"}},
+		"express": {[]string{
+			duration + "2 status_code=200",
+			duration + "1 status_code=500",
+		}, []string{"(no route)|3|1|33.3%|20 ms"}},
+		"fastapi": {[]string{
+			"http_requests_total 2 handler=/items/{id} method=GET status=2xx",
+			"http_requests_total 1 handler=/pay method=GET status=5xx",
+			"http_request_duration_highr_seconds 3",
+			duration + "2 handler=/items/{id} method=GET",
+			duration + "1 handler=/pay method=GET",
+		}, []string{"GET /pay|1|1|100%|20 ms", "GET /items/{id}|2|0|0%|20 ms"}},
+		"fastify": {[]string{
+			duration + "2 method=GET route=/items/:id status_code=200",
+			duration + "1 method=GET route=/pay status_code=500",
+			"http_request_summary_seconds 2 method=GET route=/items/:id status_code=200",
+			"http_request_summary_seconds 1 method=GET route=/pay status_code=500",
+		}, []string{"GET /pay|1|1|100%|20 ms", "GET /items/:id|2|0|0%|20 ms"}},
+		"flask": {[]string{
+			"flask_http_request_total 2 method=GET status=200",
+			"flask_http_request_total 1 method=GET status=500",
+			"flask_http_request_exceptions_total 1 method=GET status=500",
+			"flask_" + duration + "2 method=GET path=/items/1 status=200",
+			"flask_" + duration + "1 method=GET path=/pay status=500",
+		}, []string{"GET /pay|1|1|100%|20 ms", "GET /items/1|2|0|0%|20 ms"}},
+	}
+	var rows []string
+	for _, name := range slices.Sorted(maps.Keys(services)) {
+		exportPrometheus(s, time.Now(), name, services[name].series...)
+		rows = append(rows, name+"|3|1|33.3%|20 ms")
+	}
+	b.wait(`rows('#services').length`, fmt.Sprint(len(services)))
+	b.click("#services .name button")
+	waitForRows(b, "#services", rows...)
+	b.wait(`all('#services .uncertain, #warnings').length`, "0")
+	for name, service := range services {
+		followService(b, name)
+		waitForRows(b, "#routes", service.routes...)
+		b.wait(`[text('#current-error-rate'), all('#routes .warning').length]`, `["33.3%",0]`)
+	}
 }
 
 func testDashboardServiceHistory(t *testing.T) {

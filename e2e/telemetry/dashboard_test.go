@@ -35,6 +35,7 @@ func TestDashboard(t *testing.T) {
 		"database":        testDashboardDatabase,
 		"upgrade":         testDashboardUpgrade,
 		"counters":        testDashboardCounters,
+		"middleware":      testDashboardMiddleware,
 		"prometheus":      testDashboardPrometheusServices,
 		"hostile names":   testDashboardHostileNames,
 		"sign-in":         testDashboardSignIn,

@@ -38,7 +38,7 @@ type feature struct {
 var allFeatures = []feature{
 	timeZone, counters, expiry, hashes, itemSets, atomicBatches, redisCommands, scripts,
 	events, closedPeriod, erasedSubject, quotas, reservations, ownAmounts, openTelemetry, accessLog,
-	settlementRules, readsAtTime, backfill,
+	settlementRules, readsAtTime, backfill, middleware,
 }
 
 // f keeps the requests below short.
@@ -526,6 +526,32 @@ func expectMinutes(v *visit, name string, want int) {
 	if err != nil || got != want {
 		v.errorf("minutes of %s: got %d %s, want a sum of %d", name, r.status, r.body, want)
 	}
+}
+
+// Flask's counter has its total at any ledger version, but minutes only from the end of the upgrade on.
+var middleware = feature{
+	name:    "middleware",
+	version: store.MiddlewareVersion,
+	write: func(v *visit, n int) {
+		if n > v.rounds && v.client.version >= store.MiddlewareVersion {
+			v.remembered["rounds with minutes"] += "."
+		}
+		v.expect("POST /v1/metrics", f(`{"resourceMetrics": [{"scopeMetrics": [{"metrics": [
+			{"name": "flask_http_request_total", "sum": {"aggregationTemporality": 1, "isMonotonic": true, "dataPoints": [
+				{"timeUnixNano": "%d", "asInt": 1}]}}]}]}]}`, v.created.UnixNano()+int64(n)), `{"partialSuccess": null}`)
+	},
+	read: func(v *visit, n int) {
+		const name = "flask_http_request_total"
+		v.expectUsage("name="+name, n)
+		switch {
+		case v.client.maxVersion < store.MiddlewareVersion:
+			v.expectError("GET usage?step=minute&name="+name, "", "invalid")
+		case v.client.version < store.MiddlewareVersion:
+			v.expectError("GET usage?step=minute&name="+name, "", "upgrade-unfinished")
+		default:
+			expectMinutes(v, name, len(v.remembered["rounds with minutes"]))
+		}
+	},
 }
 
 // linesPerRound is how much the access log grows in each round.

@@ -23,6 +23,9 @@ var (
 		{"http.server.duration", "ms"}, {"http.server.requests", "s"}, {"http.server.requests", "ms"},
 		{"rpc.server.call.duration", "s"}, {"rpc.server.call.duration", "ms"}, {"rpc.server.duration", "s"},
 		{"rpc.server.duration", "ms"},
+		{"flask_http_request_total", ""}, {"flask_http_request_duration", "s"},
+		{"django_http_responses_total_by_status_view_method_total", ""},
+		{"django_http_requests_latency_seconds_by_view_method", "s"},
 	}
 	statusKeys = []string{
 		"http.response.status_code", "http.status_code", "rpc.status_code", "rpc.response.status_code",

@@ -12,6 +12,7 @@ import (
 	"github.com/quipudb/quipu/clients/go/client"
 	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/metering"
+	"github.com/quipudb/quipu/internal/store"
 )
 
 const (
@@ -36,7 +37,7 @@ func requireHistory(ctx context.Context, cl *client.Client, q client.UsageQuery,
 			return err
 		}
 	}
-	if report.Step == "minute" || report.Kind == "counter" && metering.IsRequestBuckets(report.Name) {
+	if report.Step == "minute" || report.Kind == "counter" && metering.IsRequestBuckets(report.Name, store.LatestVersion) {
 		return nil // these have a fixed list of labels, which the server checks
 	}
 	return requireLabels(ctx, cl, q, report)
@@ -53,7 +54,7 @@ func requireName(ctx context.Context, cl *client.Client, name, kind string) erro
 			return fmt.Errorf("list the names that have history: %w", err)
 		}
 		// The list omits the buckets of a request metric, but has its count.
-		matches := n.Name == name || n.Name == base+"_count" && metering.IsRequestBuckets(name)
+		matches := n.Name == name || n.Name == base+"_count" && metering.IsRequestBuckets(name, store.LatestVersion)
 		switch {
 		case matches && n.Kind == kind:
 			return nil

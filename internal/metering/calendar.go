@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"regexp"
+	"strconv"
 	"sync"
 	"time"
 	_ "time/tzdata" // a container image may have no time zone database
@@ -42,7 +43,7 @@ func LoadZone(name string) (*time.Location, error) {
 	return nil, quipu.Invalid("timeZone", "%.64q is not an IANA time zone such as UTC or Europe/Berlin", name)
 }
 
-// Calendar is a tenant's time zone, its closing time and the store's time, as of one read.
+// Calendar is a tenant's time zone and closing time, and the store's time and version, as of one read.
 type Calendar struct {
 	Tenant string
 	// Now is the log time of the read.
@@ -57,6 +58,9 @@ type Calendar struct {
 	HasErasures bool
 	// Revision is that of naming.CalendarHash.
 	Revision uint64
+	// LedgerVersion is that of the tenant's shard, or store.FirstVersion if it is below store.ReadableVersion. It never
+	// falls, so it needs no watch.
+	LedgerVersion uint64
 }
 
 // Watch returns a watch that fails if, since the read, the tenant has been deleted or a field of
@@ -98,7 +102,8 @@ func calendarOp(kind store.Kind, tenant, field string, value int64) store.Op {
 // ReadCalendar returns a tenant's calendar. It writes nothing.
 func ReadCalendar(ctx context.Context, r store.Reader, cfg *Config, tenant string) (*Calendar, error) {
 	get := func(field string) store.Op { return calendarOp(store.OpGetField, tenant, field, 0) }
-	results, err := ReadAll(ctx, r, get(naming.ZoneField), get(closedField), get(erasuresField))
+	getVersion := store.Op{Kind: store.OpGetPacked, Tenant: tenant, Name: naming.LedgerVersionName}
+	results, err := ReadAll(ctx, r, get(naming.ZoneField), get(closedField), get(erasuresField), getVersion)
 	if err != nil {
 		return nil, err
 	}
@@ -107,11 +112,17 @@ func ReadCalendar(ctx context.Context, r store.Reader, cfg *Config, tenant strin
 		return nil, fmt.Errorf("the calendar of tenant %q has no time zone", tenant)
 	}
 	c := &Calendar{
-		Tenant:      tenant,
-		Now:         time.UnixMilli(zone.Now),
-		Fixed:       zone.Existed,
-		HasErasures: erasures > 0,
-		Revision:    zone.Revision,
+		Tenant:        tenant,
+		Now:           time.UnixMilli(zone.Now),
+		Fixed:         zone.Existed,
+		HasErasures:   erasures > 0,
+		Revision:      zone.Revision,
+		LedgerVersion: store.FirstVersion,
+	}
+	if version := results[3].Reply; version != "" {
+		if c.LedgerVersion, err = strconv.ParseUint(version, 10, 64); err != nil {
+			return nil, fmt.Errorf("read the ledger version of tenant %q: %w", tenant, err)
+		}
 	}
 	if c.Fixed {
 		c.Location, err = storedZone(ctx, r, tenant, zone.Value.Floor())

@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"github.com/quipudb/quipu/clients/go/quipu"
+	"github.com/quipudb/quipu/internal/store"
 )
 
 // JobLabel holds the name of the service that a series belongs to.
@@ -25,6 +26,8 @@ type Convention struct {
 	statusLabels []string
 	isStatus     func(value string) bool
 	errorLabel   string // may be empty
+	// since is the ledger version from which its metrics are request metrics, or 0 if they always were.
+	since uint64
 }
 
 // Some libraries combine the name of one OpenTelemetry convention with the unit or the status
@@ -54,39 +57,58 @@ var (
 		statusLabels: []string{"code", "status", "status_code"},
 		isStatus:     isHTTPStatus,
 	}
+	// The packages prometheus-flask-exporter and django-prometheus.
+	pythonMiddleware = &Convention{
+		statusLabels: []string{"status"},
+		isStatus:     isHTTPStatus,
+		since:        store.MiddlewareVersion,
+	}
 )
 
-// requestCounter is the only request metric that is not a histogram.
-const requestCounter = "http_requests_total"
+// requestCounters holds the request metrics that are counters, by their translated names. The translation moves
+// "total" to the end of django_http_responses_total_by_status_view_method.
+var requestCounters = map[string]*Convention{
+	"django_http_responses_by_status_view_method_total": pythonMiddleware,
+	"flask_http_request_total":                          pythonMiddleware,
+	"http_requests_total":                               prometheus,
+}
 
-// conventions holds the histograms.
-var conventions = map[string]*Convention{
-	"grpc_server_call_duration_seconds":         grpcPlugin,
-	"http_request_duration_seconds":             prometheus,
-	"http_server_request_duration_seconds":      otelHTTP,
-	"http_server_request_duration_milliseconds": otelHTTP,
-	"http_server_duration_seconds":              otelHTTP,
-	"http_server_duration_milliseconds":         otelHTTP,
-	"http_server_requests_seconds":              micrometer,
-	"http_server_requests_milliseconds":         micrometer,
-	"rpc_server_call_duration_seconds":          otelRPC,
-	"rpc_server_call_duration_milliseconds":     otelRPC,
-	"rpc_server_duration_seconds":               otelRPC,
-	"rpc_server_duration_milliseconds":          otelRPC,
+// requestHistograms holds the other request metrics.
+var requestHistograms = map[string]*Convention{
+	"django_http_requests_latency_seconds_by_view_method": pythonMiddleware,
+	"flask_http_request_duration_seconds":                 pythonMiddleware,
+	"grpc_server_call_duration_seconds":                   grpcPlugin,
+	"http_request_duration_seconds":                       prometheus,
+	"http_server_request_duration_seconds":                otelHTTP,
+	"http_server_request_duration_milliseconds":           otelHTTP,
+	"http_server_duration_seconds":                        otelHTTP,
+	"http_server_duration_milliseconds":                   otelHTTP,
+	"http_server_requests_seconds":                        micrometer,
+	"http_server_requests_milliseconds":                   micrometer,
+	"rpc_server_call_duration_seconds":                    otelRPC,
+	"rpc_server_call_duration_milliseconds":               otelRPC,
+	"rpc_server_duration_seconds":                         otelRPC,
+	"rpc_server_duration_milliseconds":                    otelRPC,
 }
 
 // ConventionOf returns the convention of a request metric's count or sum, such as
-// "http_server_request_duration_seconds_count". For any other metric, it returns nil.
-func ConventionOf(metric string) *Convention {
-	if metric == requestCounter {
-		return prometheus
-	}
+// "http_server_request_duration_seconds_count". It returns nil if metric is anything else at that ledger version.
+func ConventionOf(metric string, version uint64) *Convention {
+	c := requestCounters[metric]
 	for _, suffix := range []string{"_count", "_sum"} {
 		if histogram, ok := strings.CutSuffix(metric, suffix); ok {
-			return conventions[histogram]
+			c = requestHistograms[histogram]
 		}
 	}
-	return nil
+	return c.at(version)
+}
+
+// at returns c if it applies at a ledger version, and otherwise nil. c may be nil.
+func (c *Convention) at(version uint64) *Convention {
+	if c == nil || version < c.since {
+		return nil
+	}
+	return c
 }
 
 // Labels returns the names of the labels that Reduce can keep.
@@ -151,10 +173,10 @@ func isGRPCStatus(value string) bool {
 }
 
 // MinuteSeries returns the series whose minute rollups include the given canonical series. If that
-// is not the count or sum of a request metric, it has no minute rollups, and the result is "".
-func MinuteSeries(series string) string {
+// is not the count or sum of a request metric at the ledger version, it has no minute rollups, and the result is "".
+func MinuteSeries(series string, version uint64) string {
 	metric, _, _ := strings.Cut(series, "{")
-	c := ConventionOf(metric)
+	c := ConventionOf(metric, version)
 	if c == nil {
 		return ""
 	}
@@ -173,10 +195,10 @@ const (
 	AboveLabel = "above"
 )
 
-// IsRequestBuckets reports whether metric is that of a request metric's buckets.
-func IsRequestBuckets(metric string) bool {
+// IsRequestBuckets reports whether metric is that of a request metric's buckets at a ledger version.
+func IsRequestBuckets(metric string, version uint64) bool {
 	histogram, ok := strings.CutSuffix(metric, bucketSuffix)
-	return ok && conventions[histogram] != nil
+	return ok && requestHistograms[histogram].at(version) != nil
 }
 
 // BucketSeries returns the canonical series whose rollups count a bucket of a histogram. service is

@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"github.com/quipudb/quipu/clients/go/quipu"
+	"github.com/quipudb/quipu/internal/store"
 )
 
 // TestConventions shares its cases with the dashboard, which checks that they keep their outcome.
@@ -15,6 +16,7 @@ func TestConventions(t *testing.T) {
 	var groups []struct {
 		Metrics []string
 		Counter string
+		Since   uint64                                        // the ledger version that added the metrics
 		Cases   []struct{ Labels, Reduced map[string]string } // Reduced is nil if nothing changes
 	}
 	data, err := os.ReadFile("testdata/conventions.json")
@@ -24,17 +26,19 @@ func TestConventions(t *testing.T) {
 	if err := json.Unmarshal(data, &groups); err != nil {
 		t.Fatal(err)
 	}
-	untested := maps.Clone(conventions)
+	untested := maps.Clone(requestHistograms)
+	maps.Copy(untested, requestCounters)
 	for _, g := range groups {
+		delete(untested, g.Counter)
 		for _, metric := range g.Metrics {
 			delete(untested, metric)
 			for _, c := range g.Cases {
-				checkMinuteSeries(t, metric+"_count", c.Labels, c.Reduced)
+				checkMinuteSeries(t, metric+"_count", g.Since, c.Labels, c.Reduced)
 				if g.Counter != "" {
-					checkMinuteSeries(t, g.Counter, c.Labels, c.Reduced)
+					checkMinuteSeries(t, g.Counter, g.Since, c.Labels, c.Reduced)
 				}
 			}
-			if ConventionOf(metric) != nil || ConventionOf(metric+"_bucket") != nil {
+			if ConventionOf(metric, g.Since) != nil || ConventionOf(metric+"_bucket", g.Since) != nil {
 				t.Errorf("%s has a convention for more than its count and sum", metric)
 			}
 		}
@@ -44,15 +48,17 @@ func TestConventions(t *testing.T) {
 	}
 }
 
-func checkMinuteSeries(t *testing.T, metric string, labels, reduced map[string]string) {
+func checkMinuteSeries(t *testing.T, metric string, since uint64, labels, reduced map[string]string) {
 	t.Helper()
 	series := seriesOf(metric, labels)
 	want := series
 	if reduced != nil {
 		want = seriesOf(metric, reduced)
 	}
-	if got := MinuteSeries(series); got != want {
-		t.Errorf("MinuteSeries(%s) = %s, want %s", series, got, want)
+	for version := uint64(store.FirstVersion); version <= store.LatestVersion; version++ {
+		if got := MinuteSeries(series, version); version < since && got != "" || version >= since && got != want {
+			t.Errorf("MinuteSeries(%s, %d) = %q, want %s from version %d on", series, version, got, want, since)
+		}
 	}
 }
 

@@ -100,7 +100,9 @@ func (t *Tally) targetsOf(series string, at time.Time) *eventTargets {
 		return targets
 	}
 	metric, _, _ := strings.Cut(series, "{")
-	targets := &eventTargets{metric: metric, labels: series[len(metric):], minuteSeries: MinuteSeries(series)}
+	targets := &eventTargets{
+		metric: metric, labels: series[len(metric):], minuteSeries: MinuteSeries(series, t.calendar.LedgerVersion),
+	}
 	t.Add(series, quipu.Decimal{})
 	targets.adds[0] = t.index[series]
 	next := 1

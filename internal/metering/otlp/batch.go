@@ -90,6 +90,8 @@ type batch struct {
 	// careful is false at first. The batch then reads neither the hashes of delta points nor most series, because
 	// duplicates and deleted series are rare, and the commit detects them.
 	careful bool
+	// unusedCalendar, if not nil, saves the next attempt a read.
+	unusedCalendar *metering.Calendar
 	attempt
 }
 
@@ -156,9 +158,12 @@ func (r *Receiver) logFailure(tenant, task string, err error) {
 }
 
 func (b *batch) try(ctx context.Context) (err error) {
-	b.attempt = attempt{}
-	if b.calendar, err = metering.ReadCalendar(ctx, b.cfg.Backend, &b.cfg.Metering, b.tenant); err != nil {
-		return err
+	b.attempt = attempt{calendar: b.unusedCalendar}
+	b.unusedCalendar = nil
+	if b.calendar == nil {
+		if b.calendar, err = b.readCalendar(ctx, b.tenant); err != nil {
+			return err
+		}
 	}
 	if err := b.read(ctx); err != nil {
 		return err

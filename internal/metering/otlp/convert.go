@@ -105,9 +105,10 @@ const maxMetricBytes = 400
 
 // converter translates a request into points. It reports the points that it cannot translate.
 type converter struct {
-	keep   []string // resource attributes
-	report *Report
-	scopes map[resourceMetric]string // the identity of the first scope of each request metric
+	keep    []string // resource attributes
+	version uint64   // of the tenant's ledger
+	report  *Report
+	scopes  map[resourceMetric]string // the identity of the first scope of each request metric
 	// ignored holds the time of an ignored point of each service, by point.service.
 	ignored map[string]int64
 
@@ -315,9 +316,9 @@ func (c *converter) completeMetric(m *metric, data pmetric.Metric, scope identit
 	}
 	m.identity = scope.text(data.Name()).text(data.Unit()).text(kind).number(uint64(temporality)).digest()
 	if m.isSum {
-		m.convention = metering.ConventionOf(m.name)
+		m.convention = metering.ConventionOf(m.name, c.version)
 	} else {
-		m.convention = metering.ConventionOf(m.name + countSuffix)
+		m.convention = metering.ConventionOf(m.name+countSuffix, c.version)
 	}
 	if m.convention != nil && pointCount(data) > 0 {
 		m.inOtherScope = c.firstScope(m, scope) != string(scope)

@@ -27,6 +27,7 @@ var epoch = time.Date(2030, 1, 1, 12, 0, 0, 0, time.UTC)
 // fixture is a Receiver on the reference model, with a clock that only the test advances.
 type fixture struct {
 	*pool.Pool
+	store    *memstore.Store
 	t        testing.TB
 	tenant   string
 	receiver *Receiver
@@ -39,7 +40,8 @@ type fixture struct {
 func newFixture(t testing.TB, cfg metering.OTLPConfig) *fixture {
 	f := &fixture{t: t, tenant: "t"}
 	var err error
-	f.Pool, err = pool.New(pool.Config{Store: memstore.New(memstore.Config{Now: f.now}), Limits: &f.limits})
+	f.store = memstore.New(memstore.Config{Now: f.now})
+	f.Pool, err = pool.New(pool.Config{Store: f.store, Limits: &f.limits})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -196,7 +198,7 @@ func (f *fixture) checkHistory() map[period]quipu.Decimal {
 	totals := map[metering.Step]map[string]quipu.Decimal{metering.Hour: {}, metering.Day: {}}
 	for name, value := range f.list(metering.RollupPrefix) {
 		r, _ := metering.ParseRollup(name)
-		if r.Step == metering.Minute || metering.IsRequestBuckets(r.Metric) {
+		if r.Step == metering.Minute || metering.IsRequestBuckets(r.Metric, store.LatestVersion) {
 			continue
 		}
 		series, p := r.Metric+r.Labels, period{r.Metric, r.Step, r.Start}

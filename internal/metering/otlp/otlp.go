@@ -96,7 +96,14 @@ func (r *Receiver) Export(ctx context.Context, tenant string, req *Request) (*Re
 	defer cancel()
 	report := &Report{examples: make(map[*reason]example)}
 	defer r.record(tenant, report)
-	c := converter{keep: r.cfg.Metering.OTLP.ResourceAttributes, report: report, ignored: make(map[string]int64)}
+	calendar, err := r.readCalendar(ctx, tenant)
+	if err != nil {
+		return nil, err
+	}
+	c := converter{
+		keep: r.cfg.Metering.OTLP.ResourceAttributes, version: calendar.LedgerVersion,
+		report: report, ignored: make(map[string]int64),
+	}
 	pending := make([]point, 0, min(req.Points(), 512))
 	applied, size := false, 0
 	// The services that have other points than ignored ones. If those are all rejected, the service must look silent.
@@ -104,6 +111,7 @@ func (r *Receiver) Export(ctx context.Context, tenant string, req *Request) (*Re
 	// commit counts one or more of the pending points.
 	commit := func() error {
 		b := batch{Receiver: r, tenant: tenant, request: req, points: pending, full: make(map[string]bool)}
+		b.unusedCalendar, calendar = calendar, nil
 		if err := b.run(ctx); err != nil {
 			if e := (*quipu.Error)(nil); applied && (!errors.As(err, &e) || e.Retryable()) {
 				return &quipu.Error{Code: quipu.CodeUnknown, Message: "the request was applied in part; it is safe to retry"}
@@ -141,4 +149,10 @@ func (r *Receiver) Export(ctx context.Context, tenant string, req *Request) (*Re
 	maps.DeleteFunc(c.ignored, func(service string, _ int64) bool { return batched[service] })
 	r.logFailure(tenant, "record that a service is exporting", r.noteIgnored(ctx, tenant, c.ignored))
 	return report, nil
+}
+
+func (r *Receiver) readCalendar(ctx context.Context, tenant string) (*metering.Calendar, error) {
+	ctx, cancel := context.WithTimeout(ctx, r.cfg.Deadline)
+	defer cancel()
+	return metering.ReadCalendar(ctx, r.cfg.Backend, &r.cfg.Metering, tenant)
 }

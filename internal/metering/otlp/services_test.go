@@ -65,6 +65,39 @@ func (f *fixture) minutes() map[string]int64 {
 	return sums
 }
 
+// TestMiddlewareNeedsItsVersion uses the names that the middleware exposes, which the receiver must translate.
+func TestMiddlewareNeedsItsVersion(t *testing.T) {
+	f := newFixture(t, defaults)
+	export := func(n uint64) {
+		p := testPoint{resource: attrs{"service.name": "web"}, attrs: attrs{"status": "500", "method": "GET"}, start: epoch}
+		for _, p.name = range []string{"flask_http_request_total", "django_http_responses_total_by_status_view_method_total"} {
+			f.export(Accepted, p.at(f.now(), float64(n)))
+		}
+		p.name, p.attrs, p.bounds = "django_http_requests_latency_seconds_by_view_method", attrs{"view": "pay"}, []float64{1}
+		f.export(Accepted, p.at(f.now(), float64(n), n, 0))
+	}
+	f.store.SetVersion(store.MiddlewareVersion - 1)
+	export(1)
+	if minutes, services := f.minutes(), f.list(lastPointPrefix); len(minutes)+len(services) > 0 {
+		t.Errorf("before the upgrade, got the minutes %v and the services %v", minutes, services)
+	}
+
+	f.store.SetVersion(store.MiddlewareVersion)
+	f.advance(time.Second)
+	export(3)
+	want := map[string]int64{
+		`flask_http_request_total{job="web",status="500"}`:                             2,
+		`django_http_responses_by_status_view_method_total{job="web",status="500"}`:    2,
+		`django_http_requests_latency_seconds_by_view_method_count{job="web"}`:         2,
+		`django_http_requests_latency_seconds_by_view_method_sum{job="web"}`:           2,
+		`django_http_requests_latency_seconds_by_view_method_bucket{job="web",le="1"}`: 2,
+	}
+	if got := f.minutes(); !maps.Equal(got, want) {
+		t.Errorf("got the minutes %v, want %v", got, want)
+	}
+	f.checkHistory()
+}
+
 func TestAddressesAreOmitted(t *testing.T) {
 	f := newFixture(t, defaults)
 	var points []testPoint

@@ -17,7 +17,7 @@ import (
 
 // checkMinutes returns an error unless minute rollups have the metric and the labels of q.
 func (q *Query) checkMinutes() error {
-	convention := metering.ConventionOf(q.metric)
+	convention := metering.ConventionOf(q.metric, store.LatestVersion)
 	if convention == nil || q.typ == store.TypeSet {
 		return quipu.Invalid("step", "must be hour or longer: minutes are kept only for "+
 			"request metrics, such as http_server_request_duration_seconds_count")
@@ -44,6 +44,22 @@ func (q *Query) checkBuckets() error {
 	}
 	kept := []string{metering.JobLabel, metering.BoundLabel, metering.AboveLabel}
 	return q.checkLabels(kept, "buckets are kept only by "+strings.Join(kept, ", "))
+}
+
+// checkVersion returns an error if q needs minutes or buckets that only a higher ledger version keeps.
+func (q *Query) checkVersion(version uint64) error {
+	switch {
+	case q.readsBuckets(version):
+		return nil
+	case q.readsBuckets(store.LatestVersion), q.step == metering.Minute && metering.ConventionOf(q.metric, version) == nil:
+		return quipu.ErrUpgradeUnfinished
+	}
+	return nil
+}
+
+// readsBuckets reports whether q is for the buckets of a request metric at a ledger version.
+func (q *Query) readsBuckets(version uint64) bool {
+	return q.typ != store.TypeSet && metering.IsRequestBuckets(q.metric, version)
 }
 
 // checkLabels returns an error with the given reason if q uses a subject, or a label that is not in kept.

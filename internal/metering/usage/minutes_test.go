@@ -3,6 +3,8 @@ package usage
 import (
 	"testing"
 	"time"
+
+	"github.com/quipudb/quipu/internal/store"
 )
 
 const (
@@ -37,6 +39,23 @@ func TestMinutes(t *testing.T) {
 
 	f.advance(2 * time.Hour)
 	f.expectRows(byMinute, "2026-04-01T00:31:00+05:45,16")
+}
+
+func TestMinutesThatNeedAnUpgrade(t *testing.T) {
+	const flask = "flask_http_request_duration_seconds"
+	f := newFixture(t, "UTC", "2026-04-01T12:00:30Z")
+	f.store.SetVersion(store.MiddlewareVersion - 1)
+	f.acceptAll(add("before", flask+"_count", "1", new(f.now())), add("other", requestCount, "4", new(f.now())))
+	f.expectError("step=minute&name="+flask+"_count", "quipu upgrade finish")
+	f.expectError("step=hour&name="+flask+"_bucket", "quipu upgrade finish")
+	f.expectRows(byMinute, "2026-04-01T12:00:00Z,4")
+	f.expectRows("step=hour&name=" + requestBuckets)
+
+	f.store.SetVersion(store.MiddlewareVersion)
+	f.uptime += cacheTTL
+	f.acceptAll(add("after", flask+"_count", "2", new(f.now())))
+	f.expectRows("step=minute&name="+flask+"_count", "2026-04-01T12:00:00Z,2")
+	f.expectRows("step=hour&name="+flask+"_count", "2026-04-01T12:00:00Z,3")
 }
 
 func TestMinutesThatAreNotKept(t *testing.T) {

@@ -54,7 +54,7 @@ func (r *Reporter) names(
 			if !ok || e.Name < req.After {
 				continue
 			}
-			if rollup.Type == store.TypeSet || !metering.IsRequestBuckets(rollup.Metric) {
+			if rollup.Type == store.TypeSet || !metering.IsRequestBuckets(rollup.Metric, store.LatestVersion) {
 				if len(names) == maxNames {
 					return names, req.After, nil
 				}

@@ -207,7 +207,7 @@ func (q *Query) parseStep(params url.Values) error {
 		}
 	}
 	switch {
-	case q.typ != store.TypeSet && metering.IsRequestBuckets(q.metric):
+	case q.readsBuckets(store.LatestVersion):
 		return q.checkBuckets()
 	case q.step == metering.Minute:
 		return q.checkMinutes()

@@ -24,6 +24,7 @@ const tenant = "t"
 // fixture is a backend with the size limit of a table store, and a clock that only the test advances.
 type fixture struct {
 	*pool.Pool
+	store  *memstore.Store
 	t      *testing.T
 	cfg    metering.Config
 	limits limit.Tenants
@@ -46,9 +47,10 @@ type fixture struct {
 func newFixture(t *testing.T, zone, now string) *fixture {
 	f := &fixture{t: t, cfg: metering.Config{TimeZone: zone}}
 	f.nowMs.Store(at(now).UnixMilli())
+	f.store = memstore.New(memstore.Config{Now: f.now})
 	var err error
 	f.Pool, err = pool.New(pool.Config{
-		Store: memstore.New(memstore.Config{Now: f.now}), Limits: &f.limits,
+		Store: f.store, Limits: &f.limits,
 		EntryBytes: limit.ShardBatchBytes, Deadline: time.Hour,
 	})
 	if err != nil {

@@ -8,6 +8,7 @@ import (
 
 	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/limit"
+	"github.com/quipudb/quipu/internal/naming"
 	"github.com/quipudb/quipu/internal/quotarules"
 	"github.com/quipudb/quipu/internal/store"
 )
@@ -251,6 +252,10 @@ func testUpgrade(h *harness) {
 	if got := h.doOne(historyFrom).Reply; got != "" {
 		h.Errorf("before the upgrade, the history starts at %q", got)
 	}
+	version := store.Op{Kind: store.OpGetPacked, Tenant: tenant, Name: naming.LedgerVersionName}
+	if got := h.doOne(version).Reply; got != "" {
+		h.Errorf("before the upgrade, the ledger reports the version %q", got)
+	}
 	upgradedAt := fmt.Sprint(h.clock.ms.Load() / 1000)
 
 	if err := h.subject.Upgrade(); err != nil {
@@ -260,6 +265,9 @@ func testUpgrade(h *harness) {
 	h.subject.Restart()
 	if got := h.doOne(historyFrom).Reply; got != upgradedAt {
 		h.Errorf("the history starts at %q, want %s", got, upgradedAt)
+	}
+	if got := h.doOne(version).Reply; got != fmt.Sprint(store.LatestVersion) {
+		h.Errorf("the ledger reports the version %q, want %d", got, store.LatestVersion)
 	}
 	h.expectQuota(h.doOne(gated), quotarules.Unchanged, 0, 5)
 	h.expectShares(h.doOne(settle), quotarules.Applied, 10, 2)

@@ -53,6 +53,18 @@ const PROMETHEUS = {
   statuses: ['code', 'status', 'status_code'],
   methods: ['method'], routes: ['handler', 'route', 'path'],
 };
+const FLASK = {
+  name: 'flask_http_request_duration_seconds', counter: 'flask_http_request_total', protocol: HTTP,
+  statuses: ['status'],
+  methods: ['method'], routes: ['path', 'url_rule', 'endpoint'], needsUpgrade: true,
+};
+// The histogram has no status, and observes a request twice if its view raises an exception.
+const DJANGO = {
+  name: 'django_http_requests_latency_seconds_by_view_method',
+  counter: 'django_http_responses_by_status_view_method_total', protocol: HTTP,
+  statuses: ['status'],
+  methods: ['method'], routes: ['view'], needsUpgrade: true,
+};
 const RPC = {
   name: 'rpc.server.call.duration', protocol: GRPC,
   statuses: ['rpc_status_code', 'rpc_response_status_code', 'rpc_grpc_status_code'], error: 'error_type',
@@ -72,6 +84,8 @@ const GRPC_PLUGIN = {
  *
  * counter (optional) is a metric that counts the same requests as the histogram. If a service sends both, the histogram
  * supplies only the latency, because it often has no status. It also supplies the routes if the counter has none.
+ *
+ * needsUpgrade (optional) is true if the server keeps the minutes of these metrics only from some ledger version on.
  */
 export const CONVENTIONS = [
   {...OTEL, metric: 'http_server_request_duration_seconds', unitMs: 1000n},
@@ -81,6 +95,8 @@ export const CONVENTIONS = [
   {...MICROMETER, metric: 'http_server_requests_milliseconds', unitMs: 1n},
   {...MICROMETER, metric: 'http_server_requests_seconds', unitMs: 1000n},
   {...PROMETHEUS, metric: 'http_request_duration_seconds', unitMs: 1000n},
+  {...FLASK, metric: FLASK.name, unitMs: 1000n},
+  {...DJANGO, metric: DJANGO.name, unitMs: 1000n},
   {...RPC, metric: 'rpc_server_call_duration_seconds', unitMs: 1000n},
   {...RPC, metric: 'rpc_server_call_duration_milliseconds', unitMs: 1n},
   {...OLDER_RPC, metric: 'rpc_server_duration_milliseconds', unitMs: 1n},

@@ -1,6 +1,6 @@
 // Reads the traffic of a tenant's services. conventions.js defines tallies and readings.
 
-import {get, list, tenantPath} from './api.js';
+import {APIError, get, list, tenantPath} from './api.js';
 import {readBreakdown} from './breakdown.js';
 import {
   CONVENTIONS, agree, chooseReadings, findTransitions, groups, lacksStatus, parseServiceID, serviceID, unrate,
@@ -41,12 +41,14 @@ export class Traffic {
     const [clock, services, ...pages] = await Promise.all([
       get(`${path}/time-zone`, {}, signal),
       list(`${path}/services`, 'services', {limit: MAX_SERVICES, pageSize: MAX_NAMES}, signal),
-      ...['http_request', 'http_server_', 'rpc_server_', 'grpc_server_']
+      ...['http_request', 'http_server_', 'rpc_server_', 'grpc_server_', 'flask_http_', 'django_http_']
         .map(prefix => list(`${path}/usage/names`, 'names', {prefix, limit: MAX_NAMES}, signal)),
     ]);
     const names = new Set(pages.flatMap(({entries}) => entries.map(({name}) => name)));
     const traffic = new Traffic();
-    traffic.conventions = CONVENTIONS.filter(({metric, counter}) => names.has(`${metric}_count`) || names.has(counter));
+    const sent = CONVENTIONS.filter(({metric, counter}) => names.has(`${metric}_count`) || names.has(counter));
+    const kept = await Promise.all(sent.map(convention => hasMinutes(path, convention, signal)));
+    traffic.conventions = sent.filter((_, i) => kept[i]);
     traffic.#path = `${path}/usage`;
     traffic.#signal = signal;
     traffic.#moment = momentOf(clock, at);
@@ -226,5 +228,17 @@ export class Traffic {
       ...readings.filter(reading => reading.start !== start || !services.has(reading.service)),
       ...fresh.filter(reading => services.has(reading.service)),
     ];
+  }
+}
+
+/** Reports whether the server keeps the minutes of a convention. Without them, a busy service would look idle. */
+async function hasMinutes(path, {metric, needsUpgrade}, signal) {
+  try {
+    if (needsUpgrade) await get(`${path}/usage`, {name: `${metric}_count`, step: 'minute', limit: 1}, signal);
+    return true;
+  } catch (error) {
+    // 409 is an unfinished upgrade, and 400 a node of the previous release.
+    if (error instanceof APIError && [400, 409].includes(error.status)) return false;
+    throw error;
   }
 }

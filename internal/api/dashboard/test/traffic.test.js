@@ -37,3 +37,18 @@ test('an overflow hides the latency of only its own service', async () => {
   assert.deepEqual(figures, [['', '10', 200, 250], ['absurd', '10', null, undefined], ['shop', '10', 200, 250]]);
   assert.deepEqual([...report.overflowing], ['absurd']);
 });
+
+for (const [status, want] of [[200, 2], [400, 1], [409, 1]]) {
+  test(`the page reads ${want} of 2 conventions if a query for the minutes of Flask has the status ${status}`, async () => {
+    const names = [CURRENT.metric, 'flask_http_request_duration_seconds'].map(metric => ({name: `${metric}_count`}));
+    globalThis.sessionStorage = {getItem: () => null};
+    globalThis.fetch = async text => {
+      const url = new URL(text, 'http://localhost');
+      if (url.searchParams.get('name') === names[1].name) return Response.json({rows: []}, {status});
+      if (!url.pathname.endsWith('/names')) return respond(url);
+      return Response.json({names: names.filter(({name}) => name.startsWith(url.searchParams.get('prefix')))});
+    };
+    const {conventions} = await Traffic.open('default', new AbortController().signal);
+    assert.deepEqual(conventions.map(({metric}) => ({name: `${metric}_count`})), names.slice(0, want));
+  });
+}
