@@ -12,11 +12,11 @@ import (
 // mayBeEmpty lists the flags and arguments for which an empty value has a meaning. For all others it is an error,
 // because it usually comes from an unset shell variable: --from "$START" would report all history.
 //
-// Every name has the empty prefix, and --null can name the empty string. For each of the other flags, an empty value
-// turns off a setting that a variable or the configuration file has turned on. --tls-ca is not among them, because the
-// token would then be sent unencrypted.
+// Every name has the empty prefix, and --null can name the empty string. The arguments of a command are for another
+// program. For each of the other flags, an empty value turns off a setting that a variable or the configuration file
+// has turned on. --tls-ca is not among them, because the token would then be sent unencrypted.
 var mayBeEmpty = strings.Fields(`
-	<prefix> --null
+	<prefix> --null <command>
 	--token --token-file --tls-cert --tls-key --auth-file --allowed-hosts
 	--peer --join --peer-secret --advertise-peer --advertise-http --advertise-resp --detect-endpoints
 	--tenant-rate-limit --tenant-max-names --otlp-resource-attributes --otlp-max-series --otlp-max-streams

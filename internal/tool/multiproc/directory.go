@@ -68,9 +68,9 @@ func (e *Exporter) prepareIn(root string) (*workspace, error) {
 		return nil, err
 	}
 	e.status.Report(stream.FileFailure, w.merge()) // without it, /metrics is only slower
-	if isNearlyFull(root) {
+	if err := checkSpace(root); err != nil {
 		w.close()
-		return nil, fmt.Errorf("the file system of %s is full", root)
+		return nil, err
 	}
 	return w, nil
 }

@@ -184,6 +184,7 @@ func (e *Exporter) poll(all bool) *workspace {
 	}
 	err := w.poll(all)
 	e.status.Report(stream.FileFailure, err)
+	e.status.Report(stream.FileFailure, checkSpace(e.root)) // the service needs more room than the exporter
 	if errors.Is(err, errReplaced) {
 		e.workspace.Store(nil)
 		w.close()

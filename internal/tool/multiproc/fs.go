@@ -165,9 +165,12 @@ func isPrivateDir(path string) bool {
 		int(info.Sys().(*syscall.Stat_t).Uid) == os.Geteuid()
 }
 
-// isNearlyFull reports whether the file system of dir has less than a few processes need.
-func isNearlyFull(dir string) bool {
+// checkSpace returns an error if the file system of dir has less room than a few processes need.
+func checkSpace(dir string) error {
 	const minFreeBytes = 256 << 10
 	var s unix.Statfs_t
-	return unix.Statfs(dir, &s) == nil && s.Blocks > 0 && s.Bavail*uint64(s.Bsize) < minFreeBytes
+	if unix.Statfs(dir, &s) == nil && s.Blocks > 0 && s.Bavail*uint64(s.Bsize) < minFreeBytes {
+		return errors.New("the file system of " + dir + " is full")
+	}
+	return nil
 }
