@@ -31,9 +31,7 @@ func TestMetricsGuide(t *testing.T) {
 		t.Fatalf("go list: %v\n%s", err, out)
 	}
 	e2e.RunGuide(t, guide, "STORE=raft")
-	_, config, _ := strings.Cut(e2e.ReadRepoFile(t, guide), "```yaml\n")
-	config, _, _ = strings.Cut(config, "```")
-	promtool(t, config, "check", "config", "/dev/stdin")
+	promtool(t, e2e.GuideBlocks(t, guide, "Scrape the totals")[0], "check", "config", "/dev/stdin")
 }
 
 // TestExample runs make example, and kills each replica and each Quipu node. The replicas' series in Prometheus must

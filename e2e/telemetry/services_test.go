@@ -216,7 +216,7 @@ func newGuideService(t *testing.T, setup serviceSetup, dir, quipuURL string) *gu
 	})
 	adapt := strings.NewReplacer("http://127.0.0.1:8080", quipuURL, "NAME=shop", "NAME="+s.name,
 		"INTERVAL=10000", "INTERVAL=1000")
-	s.script = adapt.Replace(metricsGuideBlocks(t, "Connect a service")[0])
+	s.script = adapt.Replace(metricsGuideBlocks(t, "OpenTelemetry")[0])
 	return s
 }
 
