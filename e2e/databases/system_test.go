@@ -32,8 +32,8 @@ var systems = []struct{ database, detect, balancer string }{
 
 // TestSystem checks a complete quipu up deployment under load. One node is killed, one hangs and one
 // is shut down, and then the lease service fails. Each node must be restarted with its node counters intact,
-// and every add with a request ID must be applied once. Only the long tier runs more than one
-// configuration of each store.
+// every add with a request ID must be applied once, and no plain POST /items may fail. Only the long tier runs
+// more than one configuration of each store.
 func TestSystem(t *testing.T) {
 	for _, tc := range systems[:e2e.Sized(3, len(systems))] {
 		t.Run(tc.database+"-"+tc.detect+"-"+tc.balancer, func(t *testing.T) {
@@ -47,11 +47,14 @@ func TestSystem(t *testing.T) {
 			waitForLeases(l, "held")
 
 			load := startSystemLoad(l)
+			load.waitForAcks(200) // a new database can take seconds for its first writes
+			items := e2e.StartItemLoad(t, l.Status().HTTP)
+			items.WaitForAcks(1)
 			for node, signal := range []syscall.Signal{syscall.SIGKILL, syscall.SIGSTOP, syscall.SIGTERM} {
-				load.waitForAcks(200)
 				signalAndCheckRestart(l, node, signal, load)
+				load.waitForAcks(200)
+				t.Logf("%v: the slowest POST /items took %v", signal, items.Slowest())
 			}
-			load.waitForAcks(200)
 
 			// Without the lease service, counting continues and the shards of a killed node still move.
 			service.Kill(t, 1)
@@ -59,6 +62,8 @@ func TestSystem(t *testing.T) {
 			signalAndCheckRestart(l, 0, syscall.SIGKILL, load)
 			load.waitForAcks(200)
 			load.stop()
+			items.Stop()
+			t.Logf("killed without the lease service: the slowest POST /items took %v", items.Slowest())
 			service.Restart(t)
 			waitForLeases(l, "held")
 			load.check()
@@ -121,8 +126,9 @@ type systemLoad struct {
 const (
 	systemLoadCounters = 5
 	systemLoadInterval = 10 * time.Millisecond
-	// systemLoadMaxInFlight bounds the concurrent requests, which lowers the rate on a slow machine.
-	systemLoadMaxInFlight = 400
+	// systemLoadMaxInFlight bounds the concurrent requests, which lowers the rate on a slow machine. With more than 32
+	// in all, the backlog of a takeover could count as an overload there, and POST /items could be rejected.
+	systemLoadMaxInFlight = 32 - e2e.ItemLoadSenders
 	// systemLoadTimeout is so long that the client never abandons an attempt that is still running.
 	// The load balancer and the nodes enforce their own timeouts.
 	systemLoadTimeout = 10 * time.Minute
