@@ -30,6 +30,9 @@ var releaseTime = time.Date(2200, time.January, 15, 12, 0, 0, 0, time.UTC)
 // TestStoredReleases checks that this build continues the directory of every release.
 func TestStoredReleases(t *testing.T) {
 	releases, _ := filepath.Glob("testdata/releases/*")
+	if len(releases) == 0 {
+		t.Fatal("no stored release")
+	}
 	for _, dir := range releases {
 		t.Run(filepath.Base(dir), func(t *testing.T) { checkRelease(t, dir) })
 	}
@@ -117,4 +120,5 @@ func restoreDirectory(t *testing.T, dir string, stored fs.FS) {
 	info, err := statPath(states[0])
 	must(t, err)
 	editProgress(t, filepath.Join(states[0], "..", progressFile), "Dir", info.id)
+	editProgress(t, filepath.Join(states[0], "..", progressFile), "Boot", "earlier")
 }
