@@ -67,6 +67,7 @@ func (e *Exporter) prepareIn(root string) (*workspace, error) {
 	if err != nil {
 		return nil, err
 	}
+	_ = copyPermissions(w.dir, root)               // in case they have changed; a service that cannot write says so
 	e.status.Report(stream.FileFailure, w.merge()) // without it, /metrics is only slower
 	if err := checkSpace(root); err != nil {
 		w.close()

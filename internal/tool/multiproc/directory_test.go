@@ -121,7 +121,7 @@ func TestSidecarWaitsForDirectory(t *testing.T) {
 
 func TestLiveDirectoryHasModeOfParent(t *testing.T) {
 	inWorld(t, func(w *world) {
-		must(t, os.Mkdir(w.dir, 0o700))
+		w.start().stop()
 		must(t, os.Chmod(w.dir, 0o770))
 		r := w.start()
 		for path, want := range map[string]os.FileMode{r.path(""): 0o770, r.LiveDir(): 0o770, r.path(stateDir): 0o700} {
@@ -142,7 +142,7 @@ func TestDeletionWhileRunning(t *testing.T) {
 				pass(interval)
 				p.add(4)
 				must(t, os.RemoveAll(r.path(name)))
-				pass(scanInterval)
+				pass(2 * scanInterval)
 				p.add(8)
 				next := r.spawn().add(16)
 				pass(interval)
@@ -158,6 +158,20 @@ func TestDeletionWhileRunning(t *testing.T) {
 			})
 		})
 	}
+}
+
+// TestStartScriptRecreatesDirectory acts like "rm -r $PROMETHEUS_MULTIPROC_DIR && mkdir $PROMETHEUS_MULTIPROC_DIR".
+func TestStartScriptRecreatesDirectory(t *testing.T) {
+	inWorld(t, func(w *world) {
+		r := w.start()
+		must(t, os.RemoveAll(r.LiveDir()))
+		pass(scanInterval)
+		must(t, os.Mkdir(r.LiveDir(), 0o700))
+		r.spawn().add(1)
+		r.stop()
+		w.check("c_total{@} 1")
+		r.checkQuiet()
+	})
 }
 
 // TestLostState checks that nothing counts twice if the state is lost between two runs. The running process has counted

@@ -318,6 +318,9 @@ func TestLongOutage(t *testing.T) {
 		"lost response to export": {2, loseResponse},
 	} {
 		for _, isKilled := range []bool{false, true} {
+			if testing.Short() && !isKilled && name != "lost response to export" {
+				continue // seven hours of scans take seconds
+			}
 			t.Run(fmt.Sprint(name, "/killed=", isKilled), func(t *testing.T) {
 				inWorld(t, func(w *world) {
 					r := w.start(slow)

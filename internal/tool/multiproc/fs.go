@@ -126,16 +126,21 @@ func runningPIDs() map[int]bool {
 	return pids
 }
 
-// makeDirLike creates a directory with the mode of parent, and with its owner if that is allowed. Whoever may write the
-// user's directory can thus count in it, also if the service runs as another user than this process.
-func makeDirLike(path, parent string) error {
-	info, err := os.Stat(parent)
-	if err != nil {
-		return err
-	}
+// makeDirLike creates a directory with the permissions of model, unless it exists.
+func makeDirLike(path, model string) error {
 	if err := os.Mkdir(path, 0o700); errors.Is(err, fs.ErrExist) {
 		return nil
 	} else if err != nil {
+		return err
+	}
+	return copyPermissions(path, model)
+}
+
+// copyPermissions gives a directory the mode of model, and also its owner if that is allowed. Whoever may write the
+// user's directory can thus count in it, also if the service runs as another user than this process.
+func copyPermissions(path, model string) error {
+	info, err := os.Stat(model)
+	if err != nil {
 		return err
 	}
 	dir, err := openFile(path, os.O_RDONLY|unix.O_DIRECTORY)

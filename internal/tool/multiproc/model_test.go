@@ -20,7 +20,7 @@ import (
 func TestRandomFaults(t *testing.T) {
 	seeds := 400
 	if testing.Short() {
-		seeds = 20
+		seeds = 8
 	}
 	for seed := range seeds {
 		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {

@@ -43,10 +43,11 @@ type workspace struct {
 	progress *progress
 	mustSave bool // the progress file is missing, or lacks more than the growth of running processes
 
-	files    []*file // in the order of their numbers
-	byInode  map[uint64]*file
-	lastFile int       // the highest number of a file
-	scanned  time.Time // the modification time of the live directory at the last scan
+	files        []*file // in the order of their numbers
+	byInode      map[uint64]*file
+	lastFile     int       // the highest number of a file
+	scanned      time.Time // the modification time of the live directory at the last scan
+	missingSince time.Time // when the marker was first found missing
 
 	poller
 }
@@ -202,7 +203,22 @@ func (w *workspace) repair() error {
 			f.isLinked = false
 		}
 	}
-	return w.makeLive()
+	return w.repairLive()
+}
+
+// repairLive recreates the live directory once it has been missing for a while. A start script may be about to create it
+// again, and would fail if it existed.
+func (w *workspace) repairLive() error {
+	switch {
+	case exists(w.path(markerFile)):
+		w.missingSince = time.Time{}
+	case w.missingSince.IsZero():
+		w.missingSince = time.Now()
+	case time.Since(w.missingSince) >= scanInterval:
+		w.missingSince = time.Time{}
+		return w.makeLive()
+	}
+	return nil
 }
 
 // own records that the workspace's wrapper or sidecar is alive. It reports whether any process has ever counted here.

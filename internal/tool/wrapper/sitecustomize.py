@@ -87,6 +87,8 @@ class GuardedFile:
             return
         GuardedFile.has_warned = True
         message = f"quipu: cannot save metrics in {self._path}: {error}; they stay in memory until that works again\n"
+        if isinstance(error, PermissionError):
+            message += "quipu: if the service switches its user, make that user the owner of quipu run's --dir\n"
         try:  # noqa: SIM105 - contextlib would slow down each start
             os.write(2, os.fsencode(message))
         except OSError:
