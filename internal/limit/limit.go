@@ -116,6 +116,9 @@ const (
 	OTLPServiceOverflow = 20_000
 	// OTLPStreams is the maximum number of cumulative OTLP streams in a tenant.
 	OTLPStreams = 1_000_000
+	// OTLPTargetStreams is the most streams that a scraped target may have for its new ones to count from their first
+	// value. Their hashes fit in one packed value. A change needs a ledger version.
+	OTLPTargetStreams = 1000
 	// OTLPBuckets is the maximum number of buckets in a histogram. Such a histogram fits in ShardBatchBytes.
 	OTLPBuckets = 256
 	// OTLPFilledBuckets limits the buckets of a request's histograms whose bounds differ from those of other senders.

@@ -127,19 +127,25 @@ const maxAttempts = 64
 var errRetry = errors.New("the state has changed")
 
 func (b *batch) run(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, b.cfg.Deadline)
-	defer cancel()
-	for range maxAttempts {
-		err := b.try(ctx)
-		if err == nil {
-			b.logFailure(b.tenant, "check for shared start times", b.warnOfSharedStarts(ctx))
-			b.logFailure(b.tenant, "delete expired state", b.sweep(ctx))
-			return nil
-		}
-		if !errors.Is(err, errRetry) && !errors.Is(err, quipu.ErrPrecondition) {
+	return b.untilCommitted(ctx, func(ctx context.Context) error {
+		if err := b.try(ctx); err != nil {
+			b.careful = true
 			return err
 		}
-		b.careful = true
+		b.logFailure(b.tenant, "check for shared start times", b.warnOfSharedStarts(ctx))
+		b.logFailure(b.tenant, "delete expired state", b.sweep(ctx))
+		return nil
+	})
+}
+
+// untilCommitted repeats an attempt for as long as concurrent writes change what it has read, within the deadline.
+func (r *Receiver) untilCommitted(ctx context.Context, try func(context.Context) error) error {
+	ctx, cancel := context.WithTimeout(ctx, r.cfg.Deadline)
+	defer cancel()
+	for range maxAttempts {
+		if err := try(ctx); !errors.Is(err, errRetry) && !errors.Is(err, quipu.ErrPrecondition) {
+			return err
+		}
 	}
 	return &quipu.Error{
 		Code: quipu.CodeBusy, Message: "too many concurrent requests write the same streams; nothing was applied",
@@ -380,7 +386,7 @@ func (b *batch) countsInFull(p *point) bool {
 	switch {
 	case p.flags&unknownStart != 0, p.start-b.now > int64(limit.MaxClockSkew):
 		return false
-	case p.start >= b.horizon.Value.Floor():
+	case max(p.start, p.absentAt) >= b.horizon.Value.Floor():
 		return true
 	}
 	return p.mayBeNew() && p.joinsRunningProcess()
@@ -388,7 +394,7 @@ func (b *batch) countsInFull(p *point) bool {
 
 func (b *batch) planCumulative(p *point) Outcome {
 	s := p.stream
-	if !s.known && b.streamCount+b.newStreams >= b.maxStreams() {
+	if !s.known && b.streamCount+b.newStreams >= b.maxStreams(b.tenant) {
 		return StreamLimit
 	}
 	outcome := s.diff(p, b.countsInFull(p), b.changes)
@@ -405,7 +411,7 @@ func (b *batch) planCumulative(p *point) Outcome {
 		if outcome == Accepted && p.start >= b.horizon.Value.Floor() {
 			b.firstPoints = append(b.firstPoints, p)
 		}
-		if outcome == Accepted {
+		if outcome == Accepted && p.start != 0 {
 			p.warnOfLostBaseline()
 		}
 	}
@@ -434,8 +440,15 @@ func hasIncrement(changes []change) bool {
 	return slices.ContainsFunc(changes, func(c change) bool { return c.increment != quipu.Decimal{} })
 }
 
-func (b *batch) maxStreams() int64 {
-	return b.cfg.Metering.OTLP.MaxStreams.Or(b.tenant, limit.OTLPStreams)
+func (r *Receiver) maxStreams(tenant string) int64 {
+	return r.cfg.Metering.OTLP.MaxStreams.Or(tenant, limit.OTLPStreams)
+}
+
+// addStreams returns the operation that counts n new streams. Its bound enforces the limit without a conflict between
+// writers.
+func (r *Receiver) addStreams(tenant string, n int64) store.Op {
+	bound := &store.Options{Upper: new(quipu.Int(r.maxStreams(tenant)))}
+	return store.Op{Kind: store.OpAdd, Tenant: tenant, Name: streamsName, Value: quipu.Int(n), Options: bound}
 }
 
 // commit applies the planned operations. It returns errRetry if a new plan can avoid the failure.
@@ -454,11 +467,8 @@ func (b *batch) commit(ctx context.Context) error {
 	if len(b.ops) == 0 {
 		return nil
 	}
-	if b.newStreams > 0 { // a bound enforces the limit without a conflict between writers
-		bound := &store.Options{Upper: new(quipu.Int(b.maxStreams()))}
-		b.ops = append(b.ops, store.Op{
-			Kind: store.OpAdd, Tenant: b.tenant, Name: streamsName, Value: quipu.Int(b.newStreams), Options: bound,
-		})
+	if b.newStreams > 0 {
+		b.ops = append(b.ops, b.addStreams(b.tenant, b.newStreams))
 	}
 	b.ops = append(b.ops, b.tally.Ops()...)
 	watches := append(b.watches, b.watchHorizon())

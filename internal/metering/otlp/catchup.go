@@ -41,6 +41,8 @@ func (p *point) isCatchUp() bool {
 	switch {
 	case s != nil && s.known:
 		return s.pace().followsGap(p.time)
+	case p.absentAt != 0:
+		return p.time-p.absentAt > maxGap
 	case p.start == 0 || p.time-p.start <= maxGap:
 		return false
 	case p.metric.isDelta:

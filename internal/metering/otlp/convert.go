@@ -42,6 +42,8 @@ type point struct {
 	// id is a hash of the stream if the point is cumulative, and of the stream, time and values otherwise.
 	id          string
 	start, time int64
+	// absentAt, unless it is 0, takes the place of a missing start time; see targets.absentAt.
+	absentAt int64
 	// bounds is a hash of a histogram's bounds, and 0 for any other point.
 	bounds uint64
 	// samples has one element for a sum. For a histogram, it has the count, the sum, and the cumulative buckets.
@@ -142,13 +144,16 @@ func (c *textCache[K]) get(key K, compute func(K) string) string {
 // points yields the valid points of md.
 func (c *converter) points(md pmetric.Metrics) iter.Seq[point] {
 	return func(yield func(point) bool) {
-		for m, data := range c.metrics(md) {
-			list := c.cumulativePoints
-			if m.isDelta {
-				list = c.deltaPoints
-			}
-			if !list(m, data, yield) {
-				return
+		for _, rm := range md.ResourceMetrics().All() {
+			c.attributes = sortAttributes(c.attributes, rm.Resource().Attributes())
+			for m, data := range c.metrics(c.resource(rm, c.attributes)) {
+				list := c.cumulativePoints
+				if m.isDelta {
+					list = c.deltaPoints
+				}
+				if !list(m, data, yield) {
+					return
+				}
 			}
 		}
 	}
@@ -189,9 +194,7 @@ func (c *converter) cumulativePoints(m *metric, data pmetric.Metric, yield func(
 	withoutStart := make(map[[hashBytes]byte]int)
 	for i := n - 1; i >= 0; i-- {
 		h := headerAt(data, i)
-		c.attributes = sortAttributes(c.attributes, h.attributes)
-		sum := sha256.Sum256(c.streamIdentity(m, h))
-		keys[i] = key{[hashBytes]byte(sum[:]), h.time}
+		keys[i] = key{c.streamID(m, h), h.time}
 		next[i], first[keys[i]] = first[keys[i]], i
 		if h.start == 0 {
 			withoutStart[keys[i].stream]++
@@ -242,29 +245,22 @@ func (p *point) merge(q *point) (ok bool) {
 	return true
 }
 
-// metrics yields the supported metrics of md.
-func (c *converter) metrics(md pmetric.Metrics) iter.Seq2[*metric, pmetric.Metric] {
+// metrics yields the supported metrics of r.
+func (c *converter) metrics(r *resource) iter.Seq2[*metric, pmetric.Metric] {
 	return func(yield func(*metric, pmetric.Metric) bool) {
-		for i := range md.ResourceMetrics().Len() {
-			rm := md.ResourceMetrics().At(i)
-			c.attributes = sortAttributes(c.attributes, rm.Resource().Attributes())
-			r := c.resource(rm, c.attributes)
-			for j := range rm.ScopeMetrics().Len() {
-				sm := rm.ScopeMetrics().At(j)
-				s := sm.Scope()
-				c.attributes = sortAttributes(c.attributes, s.Attributes())
-				version, collected := s.Version(), isCollectorScope(s.Name())
-				if collected {
-					version = "" // an upgrade of the Collector does not restart the processes that it observes
-				}
-				polled := !r.fromSDK && !r.scraped && isPollingScope(s.Name())
-				scope := c.identity[:0].text(s.Name()).text(version).text(sm.SchemaUrl()).attributes(c.attributes).digest()
-				for k := range sm.Metrics().Len() {
-					data := sm.Metrics().At(k)
-					m := &metric{otelName: data.Name(), resource: r, collected: r.scraped || collected, polled: polled}
-					if c.completeMetric(m, data, scope) && !yield(m, data) {
-						return
-					}
+		for _, sm := range r.data.ScopeMetrics().All() {
+			s := sm.Scope()
+			c.attributes = sortAttributes(c.attributes, s.Attributes())
+			version, collected := s.Version(), isCollectorScope(s.Name())
+			if collected {
+				version = "" // an upgrade of the Collector does not restart the processes that it observes
+			}
+			polled := !r.fromSDK && !r.scraped && isPollingScope(s.Name())
+			scope := c.identity[:0].text(s.Name()).text(version).text(sm.SchemaUrl()).attributes(c.attributes).digest()
+			for _, data := range sm.Metrics().All() {
+				m := &metric{otelName: data.Name(), resource: r, collected: r.scraped || collected, polled: polled}
+				if c.completeMetric(m, data, scope) && !yield(m, data) {
+					return
 				}
 			}
 		}
@@ -525,6 +521,13 @@ func (c *converter) setHistogram(p *point, d pmetric.HistogramDataPoint) error {
 
 // hashBytes is the length of the hash in a point's ID.
 const hashBytes = 16
+
+// streamID returns the hash of a stream's identity. It leaves the stream's attributes in c.attributes.
+func (c *converter) streamID(m *metric, h header) [hashBytes]byte {
+	c.attributes = sortAttributes(c.attributes, h.attributes)
+	sum := sha256.Sum256(c.streamIdentity(m, h))
+	return [hashBytes]byte(sum[:])
+}
 
 // streamIdentity returns the identity of a stream whose attributes are in c.attributes. It is valid
 // until the next call.

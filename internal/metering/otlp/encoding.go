@@ -1,6 +1,7 @@
 package otlp
 
 import (
+	"encoding/json"
 	"errors"
 	"fmt"
 	"strings"
@@ -104,20 +105,20 @@ func (e Encoding) Decode(body []byte, reserve func(bytes int) error) (*Request, 
 
 // Response returns an ExportMetricsServiceResponse.
 func (e Encoding) Response(report *Report) []byte {
+	points, message := report.PartialSuccess()
+	switch {
+	case message == "" && e == JSON: // the field for partial success must be absent, but pdata always writes it
+		return []byte("{}")
+	case message == "":
+		return nil
+	case e == JSON: // pdata would omit a count of 0, which the OpenAPI document requires
+		text, _ := json.Marshal(message) // a string cannot fail
+		return fmt.Appendf(nil, `{"partialSuccess":{"rejectedDataPoints":"%d","errorMessage":%s}}`, points, text)
+	}
 	response := pmetricotlp.NewExportResponse()
-	points, message := report.Rejected()
 	response.PartialSuccess().SetRejectedDataPoints(points)
 	response.PartialSuccess().SetErrorMessage(message)
-	var body []byte // marshaling into memory cannot fail
-	switch {
-	case points == 0 && e == JSON: // the field for partial success must be absent, but pdata always writes it
-		body = []byte("{}")
-	case points == 0:
-	case e == JSON:
-		body, _ = response.MarshalJSON()
-	default:
-		body, _ = response.MarshalProto()
-	}
+	body, _ := response.MarshalProto() // marshaling into memory cannot fail
 	return body
 }
 

@@ -222,6 +222,10 @@ func fuzzExport(f *testing.F, encoding Encoding, marshaler pmetric.Marshaler) {
 		body, _ := marshaler.MarshalMetrics(newRequest(p.at(epoch, 1.5), p.at(second(1), 1), p.at(epoch, 2.5, 1, 2)).metrics)
 		f.Add(body)
 	}
+	for _, name := range []string{"new series", "histogram, summary", "own metrics", "after a restart", "filter lifted"} {
+		body, _ := marshaler.MarshalMetrics(scrapeRequest(strings.Split(scrapeCases[name].scrapes, ";")...).metrics)
+		f.Add(body)
+	}
 	f.Fuzz(func(t *testing.T, body []byte) {
 		req, err := encoding.Decode(body, reserveAny)
 		if err != nil {
@@ -241,7 +245,7 @@ func fuzzExport(f *testing.F, encoding Encoding, marshaler pmetric.Marshaler) {
 			for _, n := range report.Points {
 				points -= n
 			}
-			if rejected, _ := report.Rejected(); points != 0 || rejected > 0 && len(encoding.Response(report)) == 0 {
+			if rejected, _ := report.PartialSuccess(); points != 0 || rejected > 0 && len(encoding.Response(report)) == 0 {
 				t.Fatalf("got outcomes %v for %d points", report.Points, req.Points())
 			}
 			if totals[i] = f.list(""); report.Points[Conflict] > 0 {
@@ -251,6 +255,7 @@ func fuzzExport(f *testing.F, encoding Encoding, marshaler pmetric.Marshaler) {
 		if !maps.Equal(totals[0], totals[1]) {
 			t.Errorf("a retry changed the totals from %v to %v", totals[0], totals[1])
 		}
+		f.checkStreamCount()
 		for name := range totals[0] {
 			if _, _, ok := quipu.ParseSeries(name); !ok {
 				t.Errorf("%q is not a canonical series name", name)

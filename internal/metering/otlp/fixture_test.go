@@ -125,7 +125,7 @@ func (f *fixture) export(want Outcome, points ...testPoint) *Report {
 		f.t.Fatal(err)
 	}
 	if report.Points[want] != int64(len(points)) {
-		_, message := report.Rejected()
+		_, message := report.PartialSuccess()
 		f.t.Fatalf("got outcomes %v %s, want %d %s", report.Points, message, len(points), want)
 	}
 	return report
@@ -218,7 +218,7 @@ func (f *fixture) checkHistory() map[period]quipu.Decimal {
 	return periods
 }
 
-// streams returns the number of stored streams.
+// streams returns the number of stored streams and targets.
 func (f *fixture) streams() (n int) {
 	for name := range f.list(timePrefix) {
 		if len(name) > len(timePrefix)+senderIDLength {

@@ -148,7 +148,8 @@ func (b *batch) sweepSlices(ctx context.Context) ([]store.Op, error) {
 	return ops, err
 }
 
-// sweepStreams returns operations that delete the idle streams and senders in the next page, and update the position.
+// sweepStreams returns operations that delete the idle streams, senders and targets in the next page, and update
+// the position.
 func (b *batch) sweepStreams(ctx context.Context) ([]store.Op, error) {
 	page, err := b.cfg.Backend.List(ctx, store.ListRequest{
 		Target: store.ListHiddenNames, Tenant: b.tenant, Prefix: timePrefix, Limit: limit.ListPage,
@@ -161,12 +162,12 @@ func (b *batch) sweepStreams(ctx context.Context) ([]store.Op, error) {
 	var deleted int64
 	space, starts := groupBytes, make(map[string]int64) // by sender, the latest start time of a deleted stream
 	for _, e := range page.Entries {
-		s, err := unpack(e.Name, e.Packed)
+		active, err := lastActive(&e)
 		if err != nil {
 			b.logFailure(b.tenant, "delete expired state", err) // the other streams must still be deleted
 			continue
 		}
-		if s.time >= b.horizon.Value.Floor() {
+		if active >= b.horizon.Value.Floor() {
 			continue
 		}
 		// A sender takes the most operations: its record, its tombstone and its other names.
@@ -207,4 +208,13 @@ func (b *batch) sweepStreams(ctx context.Context) ([]store.Op, error) {
 	}
 	subtractDeleted := store.Op{Kind: store.OpAdd, Tenant: b.tenant, Name: streamsName, Value: quipu.Int(-deleted)}
 	return append(ops, position, subtractDeleted), nil
+}
+
+// lastActive returns the time that the horizon must pass before a name with timePrefix is deleted.
+func lastActive(e *store.ListEntry) (int64, error) {
+	if strings.HasSuffix(e.Name, targetSuffix) {
+		return unpackCensus(e.Packed).time, nil
+	}
+	s, err := unpack(e.Name, e.Packed)
+	return s.time, err
 }

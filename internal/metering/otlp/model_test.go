@@ -385,3 +385,123 @@ func (m *rulesModel) round() {
 	m.checkBuckets()
 	m.checkStreamCount()
 }
+
+// TestModelOfScrapes is like TestModel for targets without start times, whose series appear with their first counts. A
+// Collector loses some scrapes. With disruptions, it also renames, filters and splits them, and the state is deleted.
+// Counts may then be lost, but never counted twice.
+func TestModelOfScrapes(t *testing.T) {
+	seeds := 40
+	if testing.Short() {
+		seeds = 8
+	}
+	for seed := range seeds {
+		t.Run(fmt.Sprint(seed), func(t *testing.T) {
+			m := &scrapeModel{
+				fixture: newFixture(t, defaults), rand: rand.New(rand.NewPCG(uint64(seed), 2)), disruptions: seed%2 == 1,
+			}
+			m.injectFaults(m.rand, m.deliver)
+			for i := range m.targets {
+				m.collect(i)
+			}
+			m.settle()
+			for range 30 {
+				m.round()
+			}
+			m.checkHistory()
+		})
+	}
+}
+
+type scrapeModel struct {
+	*fixture
+	rand          *rand.Rand
+	targets       [3]modelTarget
+	pending, sent []string // see scrapeRequest
+	want          int64
+	disruptions   bool
+}
+
+type modelTarget struct {
+	counts []int64 // by series
+	// The Collector's settings. A renamed series never gets its old name back.
+	renames, filtered int
+}
+
+func (m *scrapeModel) collect(i int) {
+	m.advance(time.Second)
+	target := &m.targets[i]
+	scrape := fmt.Sprintf("%d :target=%d", m.now().Sub(epoch)/time.Second, i)
+	hidden := min(target.filtered, len(target.counts))
+	lost := 0
+	for series, n := range target.counts[hidden:] {
+		if m.disruptions && m.rand.IntN(40) == 0 {
+			lost++
+		} else {
+			scrape += fmt.Sprintf(" %d=%d", 1000*(1+target.renames)+hidden+series, n)
+		}
+	}
+	m.pending = append(m.pending, fmt.Sprintf("%s :dropped=%d :lost=%d", scrape, hidden, lost))
+}
+
+// deliver sends a pending scrape, and may put a retry of another scrape into the same request.
+func (m *scrapeModel) deliver() {
+	if len(m.pending) == 0 {
+		return
+	}
+	scrape := m.pending[m.rand.IntN(len(m.pending))]
+	request := []string{scrape}
+	if len(m.sent) > 0 && m.rand.IntN(2) == 0 {
+		request = []string{m.sent[m.rand.IntN(len(m.sent))], scrape}
+	}
+	if _, err := m.tryScrapes(request...); err == nil {
+		m.pending = slices.DeleteFunc(m.pending, func(s string) bool { return s == scrape })
+		m.sent = append(m.sent, scrape)
+	}
+}
+
+func (m *scrapeModel) settle() {
+	for len(m.pending) > 0 {
+		m.deliver()
+	}
+}
+
+func (m *scrapeModel) disrupt(target *modelTarget) {
+	switch m.rand.IntN(12) {
+	case 0:
+		target.renames++
+	case 1, 2:
+		target.filtered = m.rand.IntN(3)
+	case 3:
+		m.forget()
+	}
+}
+
+func (m *scrapeModel) round() {
+	m.advance(time.Duration(m.rand.IntN(30)) * time.Minute)
+	for i := range m.targets {
+		target := &m.targets[i]
+		if m.disruptions {
+			m.disrupt(target)
+		}
+		for step := range 3 {
+			series, n := m.rand.IntN(len(target.counts)+1), 1+m.rand.Int64N(9)
+			if series == len(target.counts) {
+				target.counts = append(target.counts, 0)
+			}
+			target.counts[series] += n
+			m.want += n
+			if isLast := step == 2; isLast || m.rand.IntN(4) > 0 {
+				m.collect(i)
+			}
+		}
+	}
+	m.settle()
+	var got int64
+	for _, value := range m.list("") {
+		got += value.Floor()
+	}
+	if got > m.want || got < m.want && !m.disruptions {
+		m.t.Fatalf("the total is %d, want %d", got, m.want)
+	}
+	m.checkStreamCount()
+}

@@ -9,11 +9,12 @@
 //	o/horizon    the horizon: older points are rejected, so older state can be deleted
 //	o/mark       when the horizon last advanced
 //	o/sweep      the position of the cleanup, while one is in progress
-//	o/streams    the number of cumulative streams
+//	o/streams    the number of cumulative streams and of targets
 //	o/overflow   the set of the names of the services' overflow series (overflow.go)
 //	o/t/ID...    the packed state of a stream (state.go). If the stream has a start time, the name continues with the
 //	             ID of its sender and that time.
 //	o/t/SENDER   the record of a sender (sender.go)
+//	o/t/X/target the census of the scraped target X (target.go)
 //	o/p/SENDER/  its cutoff, the number of its streams by start time, and the times of its points
 //	o/s/SERVICE  the minute of a service's last point (service.go)
 //	o/c/SERVICE  the minute of its last catch-up (catchup.go)
@@ -26,7 +27,8 @@
 //
 // ARCHITECTURE.md lists the invariants that prevent a double count. They rely on a horizon that never decreases, except
 // after a rewind of log time; see horizonOps. A stream cannot have had state if it started at or after the horizon or
-// its sender's cutoff. The records of services do expire, but no count depends on them.
+// its sender's cutoff, or if its target lacked it at such a time. The records of services do expire, but no count
+// depends on them.
 package otlp
 
 import (
@@ -94,10 +96,14 @@ func (r *Receiver) Stats() Stats {
 func (r *Receiver) Export(ctx context.Context, tenant string, req *Request) (*Report, error) {
 	ctx, cancel := context.WithTimeout(ctx, max(limit.ExportDeadline, r.cfg.Deadline))
 	defer cancel()
-	report := &Report{examples: make(map[*reason]example)}
+	report := newReport()
 	defer r.record(tenant, report)
 	calendar, err := r.readCalendar(ctx, tenant)
 	if err != nil {
+		return nil, err
+	}
+	scraped := findTargets(req.metrics, calendar.LedgerVersion)
+	if err := r.advanceTargets(ctx, tenant, scraped); err != nil {
 		return nil, err
 	}
 	c := converter{
@@ -133,7 +139,7 @@ func (r *Receiver) Export(ctx context.Context, tenant string, req *Request) (*Re
 		return nil
 	}
 	for p := range c.points(req.metrics) {
-		p.outputs = p.samples
+		p.outputs, p.absentAt = p.samples, scraped.absentAt(&p)
 		pending = append(pending, p)
 		for size += maxEncodedBytes(tenant, pending); size > groupBytes; {
 			if err := commit(); err != nil {
@@ -146,6 +152,7 @@ func (r *Receiver) Export(ctx context.Context, tenant string, req *Request) (*Re
 			return nil, err
 		}
 	}
+	r.logFailure(tenant, "settle the new streams of a target", r.settleTargets(ctx, tenant, scraped))
 	maps.DeleteFunc(c.ignored, func(service string, _ int64) bool { return batched[service] })
 	r.logFailure(tenant, "record that a service is exporting", r.noteIgnored(ctx, tenant, c.ignored))
 	return report, nil

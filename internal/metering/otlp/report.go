@@ -186,7 +186,12 @@ type Stats struct {
 type Report struct {
 	Stats
 	examples map[*reason]example // the first point for each reason that has a remedy
+	// omitted is the number of baselines that have left out a value, and omittedValues describes the first few.
+	omitted       int
+	omittedValues []string
 }
+
+func newReport() *Report { return &Report{examples: make(map[*reason]example)} }
 
 type example struct{ metric, explanation string }
 
@@ -219,6 +224,11 @@ func (r *Report) addExample(why *reason, metric string, cause error) {
 // addPoint records the results of a batch for p.
 func (r *Report) addPoint(p *point) {
 	r.add(p.outcome, p.parts, p.metric.otelName, nil)
+	// Package persist repeats a forgotten stream on purpose, so a sender that sets its own start times is not told.
+	hasOwnStart := p.start != 0 && !p.metric.collected
+	if count := &p.samples[countSample]; p.outcome == Baseline && count.value.Sign() > 0 && !hasOwnStart {
+		r.addOmitted(count)
+	}
 	for w, warned := range p.warnings {
 		if warned && !p.outcome.IsRejection() {
 			r.warn(Warning(w), p.parts, p.metric.otelName)
@@ -226,8 +236,16 @@ func (r *Report) addPoint(p *point) {
 	}
 }
 
-// Rejected returns the number of rejected points, and a message that gives the reasons.
-func (r *Report) Rejected() (points int64, message string) {
+func (r *Report) addOmitted(s *sample) {
+	const maxNamed = 10
+	if r.omitted++; r.omitted <= maxNamed {
+		r.omittedValues = append(r.omittedValues, fmt.Sprintf("%s = %v", s.name, s.value))
+	}
+}
+
+// PartialSuccess returns the number of rejected points, and a message that gives the reasons. The message also names
+// the first values that were left out, which are not rejections. It is empty if there is nothing to report.
+func (r *Report) PartialSuccess() (points int64, message string) {
 	var reasons []string
 	for o := Unsupported; o < outcomeCount; o++ {
 		if n, e := r.Points[o], r.examples[&outcomes[o]]; n > 0 {
@@ -235,6 +253,15 @@ func (r *Report) Rejected() (points int64, message string) {
 			reasons = append(reasons,
 				fmt.Sprintf("%d %s (first in %q: %s; %s)", n, o, e.metric, e.explanation, outcomes[o].remedy))
 		}
+	}
+	if r.omitted > 0 {
+		const format = "%d baseline (these first values were left out, because they may have been counted before: %s; " +
+			`later increases count; see "First points" in the OTLP reference)`
+		values := strings.Join(r.omittedValues, ", ")
+		if more := r.omitted - len(r.omittedValues); more > 0 {
+			values += fmt.Sprintf(" and %d more", more)
+		}
+		reasons = append(reasons, fmt.Sprintf(format, r.omitted, values))
 	}
 	return points, strings.Join(reasons, "; ")
 }

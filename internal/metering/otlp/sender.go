@@ -24,6 +24,7 @@ import (
 	"strings"
 	"time"
 
+	"go.opentelemetry.io/collector/pdata/pcommon"
 	"go.opentelemetry.io/collector/pdata/pmetric"
 
 	"github.com/quipudb/quipu/clients/go/quipu"
@@ -40,6 +41,7 @@ type resource struct {
 	senderID                  string
 	hasInstanceID             bool
 	fromSDK, scraped          bool
+	hasOwnMetrics             bool // see ownMetricsAttribute
 	// continued holds the start times of the streams so far that had an earlier point.
 	continued map[int64]bool
 	data      pmetric.ResourceMetrics
@@ -68,6 +70,7 @@ const senderIDLength = 16
 func (c *converter) resource(data pmetric.ResourceMetrics, sorted []attribute) *resource {
 	r := &resource{
 		data:     data,
+		scraped:  isScraped(data.Resource()),
 		labels:   c.resourceLabels(sorted),
 		identity: c.identity[:0].text(data.SchemaUrl()).attributes(sorted).digest(),
 	}
@@ -82,9 +85,8 @@ func (c *converter) resource(data pmetric.ResourceMetrics, sorted []attribute) *
 			process = process.text(a.key).value(a.value)
 		case "telemetry.sdk.name", "telemetry.sdk.language":
 			r.fromSDK = true
-		case "url.scheme", "http.scheme":
-			// From the Prometheus receiver, which also copies a target's SDK attributes and scopes.
-			r.scraped = true
+		case ownMetricsAttribute:
+			r.hasOwnMetrics = labelValue(a.value) == "true"
 		}
 	}
 	if r.processIdentity = r.identity; r.hasInstanceID {
@@ -92,6 +94,14 @@ func (c *converter) resource(data pmetric.ResourceMetrics, sorted []attribute) *
 	}
 	r.senderID, r.continued = hex.EncodeToString(r.processIdentity[:senderIDLength/2]), make(map[int64]bool)
 	return r
+}
+
+// isScraped reports whether a resource is from the Prometheus receiver. That also copies a target's SDK attributes and
+// scopes, so those do not tell.
+func isScraped(r pcommon.Resource) bool {
+	_, current := r.Attributes().Get("url.scheme")
+	_, older := r.Attributes().Get("http.scheme")
+	return current || older
 }
 
 // isCollectorScope reports whether a scope is that of a Collector's component.

@@ -94,7 +94,7 @@ func (s *stream) compare(p *point, countsInFull bool) comparison {
 		flags := p.flags | s.flags
 		c.restart = certain && flags&merged == 0 && (countOrder < 0 || flags&inexactBuckets == 0)
 		// An additional part may be a series that has been counting for years.
-		c.baseline = c.baseline || p.parts > s.parts
+		c.baseline = c.baseline || s.known && p.parts > s.parts
 	}
 	// The count orders the points even if the sender's clock was set back.
 	c.newest = c.restart || c.baseline || countOrder > 0 || countOrder == 0 && c.later
