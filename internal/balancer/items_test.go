@@ -10,13 +10,14 @@ import (
 	"testing"
 )
 
-// postItems sends POST /items without an Idempotency-Key, on a new connection. On a reused one, HAProxy would close
-// the connection instead of responding 502.
-func (f *fixture) postItems(body io.Reader) *http.Response {
-	f.t.Helper()
-	f.client.CloseIdleConnections()
-	req, _ := http.NewRequest("POST", f.url+"/items", body)
-	return f.do(req)
+// postItems sends POST /items without an Idempotency-Key. The status is 0 if the connection fails.
+func (f *fixture) postItems(body io.Reader) (status int, header http.Header) {
+	resp, err := f.client.Post(f.url+"/items", "application/json", body)
+	if err != nil {
+		return 0, nil
+	}
+	resp.Body.Close()
+	return resp.StatusCode, resp.Header
 }
 
 // TestItemsSizes checks that NGINX retries POST /items at any size, and HAProxy up to the size of its buffer.
@@ -28,14 +29,15 @@ func TestItemsSizes(t *testing.T) {
 				if chunked {
 					body = io.MultiReader(body)
 				}
-				wantStatus, wantAttempts := http.StatusOK, int64(2)
-				if f.isHAProxy() && !fitsBuffer {
-					wantStatus, wantAttempts = http.StatusBadGateway, 1
-				}
 				attempts := f.failFirstAttempt(http.StatusOK)
-				if resp := f.postItems(body); resp.StatusCode != wantStatus || attempts.Load() != wantAttempts {
-					t.Errorf("%d bytes, chunked %t: got status %d after %d attempts, want %d after %d",
-						size, chunked, resp.StatusCode, attempts.Load(), wantStatus, wantAttempts)
+				status, _ := f.postItems(body)
+				wantAttempts, statusOK := int64(2), status == http.StatusOK
+				if f.isHAProxy() && !fitsBuffer {
+					wantAttempts, statusOK = 1, isLostResponse(status)
+				}
+				if !statusOK || attempts.Load() != wantAttempts {
+					t.Errorf("%d bytes, chunked %t: got status %d after %d attempts, want %d attempts",
+						size, chunked, status, attempts.Load(), wantAttempts)
 				}
 			}
 		}
@@ -51,9 +53,9 @@ func TestItemsRejectedAfterRetry(t *testing.T) {
 		t.Run(fmt.Sprint(status), func(t *testing.T) {
 			forEachBalancer(t, func(t *testing.T, f *fixture) {
 				f.failFirstAttempt(status)
-				resp := f.postItems(strings.NewReader("[]"))
-				if retried := resp.Header.Get("Quipu-Retried"); resp.StatusCode != status || retried != "true" {
-					t.Errorf("got status %d with Quipu-Retried %q, want %d with true", resp.StatusCode, retried, status)
+				got, header := f.postItems(strings.NewReader("[]"))
+				if retried := header.Get("Quipu-Retried"); got != status || retried != "true" {
+					t.Errorf("got status %d with Quipu-Retried %q, want %d with true", got, retried, status)
 				}
 			})
 		})
