@@ -99,7 +99,7 @@ func startLibraries(t *testing.T, secured *e2e.SecuredNode) []*library {
 		return cmd
 	}
 	node := exec.CommandContext(t.Context(), "node", "testdata/libraries/driver.js")
-	node.Env = append(node.Environ(), "NODE_PATH="+typeScriptLibraryPath(t), "NODE_EXTRA_CA_CERTS="+secured.CAFile)
+	node.Env = append(node.Environ(), "NODE_PATH="+e2e.TypeScriptLibraryPath(t), "NODE_EXTRA_CA_CERTS="+secured.CAFile)
 	inProcess := &goDriver{
 		t:       t,
 		tls:     secured.HTTPS.Transport.(*http.Transport).TLSClientConfig,

@@ -86,7 +86,7 @@ func javascriptProgram(t *testing.T, file string, env ...string) *exec.Cmd {
 	cmd := program(t, "node", filepath.Join(dir, file))
 	path := filepath.Join(packages, "node_modules")
 	if file == "service.js" { // the build takes seconds, and no other program needs it
-		path += ":" + typeScriptLibraryPath(t)
+		path += ":" + e2e.TypeScriptLibraryPath(t)
 	}
 	cmd.Env = append(append(os.Environ(), env...), "NODE_PATH="+path)
 	return cmd
