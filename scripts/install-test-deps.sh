@@ -105,6 +105,7 @@ install_python redis-python "$clients/redis/python/requirements.txt"
 install_python fastapi "$root/examples/services/fastapi/requirements.txt"
 install_python otel-frameworks "$telemetry/otel/frameworks/requirements.txt"
 install_python otel-flask "$telemetry/otel/flask/requirements.txt"
+install_python run-python "$telemetry/run/python/requirements.txt"
 install_python library-python "$root/clients/python/requirements-dev.txt"
 install_python patroni "$root/e2e/databases/testdata/patroni/requirements.txt"
 
@@ -120,6 +121,7 @@ install_javascript() {
 	mv "$work/js" "$js"
 }
 install_javascript otel-javascript "$telemetry/otel/javascript"
+install_javascript run-javascript "$telemetry/run/javascript"
 install_javascript redis-javascript "$clients/redis/javascript"
 install_javascript client-typescript "$root/clients/typescript"
 

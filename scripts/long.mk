@@ -3,8 +3,9 @@
 FUZZ_TARGETS := long-fuzz-api long-fuzz-metering long-fuzz-peers long-fuzz-values long-fuzz-ledger long-fuzz-quotas
 E2E_TARGETS := long-process long-faults long-databases long-clients long-telemetry long-deployment long-upgrade
 # The parts of make test-long. Each finishes within an hour on two cores.
-LONG_TARGETS := long-packages $(E2E_TARGETS) long-balancers long-race long-mutants-raft long-mutants-table \
-	long-mutants-stored $(FUZZ_TARGETS) long-ids long-release aging soak long-postgres test-kubernetes
+LONG_TARGETS := long-packages $(E2E_TARGETS) long-middleware long-balancers long-race long-mutants-raft \
+	long-mutants-table long-mutants-stored $(FUZZ_TARGETS) long-ids long-release aging soak long-postgres \
+	test-kubernetes
 LONG_TEST := scripts/test-integration.sh -tags $(TAGS),integration,long -timeout 90m
 
 # The scheduled workflow runs each of these as a job.
@@ -16,7 +17,10 @@ long-packages:
 	$(LONG_TEST) -skip '^TestMutants$$' $$(go list $(ALL_PACKAGES) | grep -v /e2e)
 
 $(E2E_TARGETS): long-%:
-	$(LONG_TEST) -skip '^TestMutants$$' ./e2e/$*
+	$(LONG_TEST) -skip '^TestMutants$$|^TestMiddleware' ./e2e/$*
+
+long-middleware:
+	$(LONG_TEST) -run '^TestMiddleware' ./e2e/telemetry
 
 # The other targets use the load balancers of Debian 12.
 long-balancers: DEPLOYMENT := Balancer|HAProxy|StreamModule|SecureCluster
