@@ -1,6 +1,6 @@
 // The ways to load the module, and to install a client.
 import assert from 'node:assert/strict';
-import { cpSync, readdirSync, symlinkSync } from 'node:fs';
+import { cpSync, readdirSync, rmSync, symlinkSync } from 'node:fs';
 import { join } from 'node:path';
 import { describe, test } from 'node:test';
 import { build } from 'esbuild';
@@ -35,6 +35,36 @@ describe('loading', { concurrency: 4 }, () => {
       service.write(file, source);
       assert.deepEqual((await service.node([...flags, file])).warnings, []);
       assert.deepEqual(service.saved(), { c: 1 });
+    });
+  }
+
+  const CHILDREN = `${COMMONJS}
+    const { fork } = require('node:child_process');
+    if (!process.send) fork(__filename, { cwd: '/' }).on('exit', (code) => { process.exitCode = code; });`;
+  for (const flag of ['--require ', '--require=', '-r ', '--import ', '--import=']) {
+    for (const place of ['NODE_OPTIONS', 'the command']) {
+      test(`a child in another directory inherits "${flag}" from ${place}`, async () => {
+        const service = new Service();
+        const option = `${flag}quipu-client/persist`;
+        if (place === 'NODE_OPTIONS') service.env.NODE_OPTIONS = `--no-deprecation ${option} --trace-uncaught`;
+        service.write('app.cjs', CHILDREN);
+        await service.node(place === 'NODE_OPTIONS' ? ['app.cjs'] : [...option.split(' '), 'app.cjs']);
+        assert.deepEqual(service.saved(), { c: 2 });
+      });
+    }
+  }
+
+  for (const flag of ['--require', '--import']) {
+    test(`a child inherits ${flag} with a quoted name, an unusual path and no directory for metrics`, async () => {
+      const service = new Service();
+      const installed = join(service.cwd, 'a "b" #c');
+      for (const part of ['dist', 'package.json'])
+        cpSync(join(PACKAGE, part), join(installed, part), { recursive: true });
+      rmSync(join(service.cwd, 'node_modules/quipu-client'));
+      symlinkSync(installed, join(service.cwd, 'node_modules/quipu-client'));
+      service.env = { NODE_OPTIONS: `${flag} "quipu-client/persist"` };
+      service.write('app.cjs', CHILDREN);
+      assert.deepEqual(await service.node(['app.cjs']), { result: '', warnings: [] });
     });
   }
 
