@@ -26,7 +26,7 @@ for (const name of CLIENTS) {
     test('the values continue after a kill, with default labels and exemplars', async () => {
       const main = async ({ client, run }: Context) => {
         client.register.setContentType(client.openMetricsContentType as never);
-        client.register.setDefaultLabels({ version: run });
+        client.register.setDefaultLabels({ version: 1 });
         const options = { help: 'help', labelNames: ['a'] };
         const counter = new client.Counter({ name: 'c_total', enableExemplars: true, ...options });
         const histogram = new client.Histogram({ name: 'h', buckets: [1], enableExemplars: true, ...options });
@@ -72,7 +72,8 @@ for (const name of CLIENTS) {
 
     test('restored files count, also with other buckets, help and labels', async () => {
       const service = new Service(name);
-      const bucket = (le: string, count: number): [unknown, number] => [['h', 'h_bucket', { le }, 'old'], count];
+      const old = 'old\nquipu:{"defaultLabels":{"app":"shop"}}';
+      const bucket = (le: string, count: number): [unknown, number] => [['h', 'h_bucket', { le }, old], count];
       service.write(
         'metrics/histogram_restored.db',
         encodeFile([
@@ -80,20 +81,21 @@ for (const name of CLIENTS) {
           bucket('1.0', 1),
           bucket('3', 10),
           bucket('9', 100),
-          [['h', 'h_sum', {}, ''], 5],
+          [['h', 'h_sum', {}, old], 5],
         ]),
       );
       service.write(
         'metrics/counter_restored.db',
         encodeFile([
-          [['c', 'c_total', { a: '', b: 'y' }, 'old'], 10],
-          [['c', 'c_total', { b: 'y', app: 'shop' }, 'old'], 20],
-          [['c', 'c_total', { dropped: 'z' }, 'old'], 30],
-          [['gone', 'gone_total', {}, 'old'], 40],
+          [['c', 'c_total', { a: '', b: 'y' }, old], 10],
+          [['c', 'c_total', { b: 'y', app: 'shop' }, old], 20],
+          [['c', 'c_total', { dropped: 'z' }, old], 30],
+          [['c', 'c_total', { b: 'y' }, 'no default labels'], 60],
+          [['gone', 'gone_total', {}, old], 40],
         ]),
       );
       for (const ignored of ['gauge_all_1.db', '.counter_1.db', 'counter_1.db.tmp']) {
-        service.write(`metrics/${ignored}`, encodeFile([[['c', 'c_total', {}, ''], 50]]));
+        service.write(`metrics/${ignored}`, encodeFile([[['c', 'c_total', {}, old], 50]]));
       }
       service.write('metrics/counter_2_empty.db', '');
       const { result, warnings } = await service.run(({ client, scrape }) => {

@@ -68,6 +68,7 @@ export interface Registry {
   contentType: string;
   _defaultLabels: GivenLabels;
   registerMetric(metric: Collector): void;
+  setDefaultLabels(labels: GivenLabels): void;
   getMetricsAsArray(): Collector[];
   getMetricsAsJSON(...filter: unknown[]): Eventually<Family[]>;
   getMetricsAsString(metric: Collector): Eventually<string>;
@@ -91,7 +92,14 @@ const METHODS = {
   Counter: ['incWithoutExemplar', 'reset', 'remove'],
   Histogram: ['observeWithoutExemplar', 'updateExemplar', 'zero', 'labels', 'reset', 'remove'],
   Summary: ['observe', 'labels', 'reset', 'remove'],
-  Registry: ['registerMetric', 'getMetricsAsArray', 'getMetricsAsJSON', 'getMetricsAsString', 'metrics'],
+  Registry: [
+    'registerMetric',
+    'setDefaultLabels',
+    'getMetricsAsArray',
+    'getMetricsAsJSON',
+    'getMetricsAsString',
+    'metrics',
+  ],
 };
 
 /** Throws if a module lacks a method that must be patched. A client that is patched in part would show wrong values. */

@@ -52,37 +52,54 @@ function report(view: View, directory: Directory): Report {
 
 function readReports(aggregator: Aggregator, directory: Directory): void {
   const { aggregate } = aggregator;
-  const defaultLabels = new Map<string, SharedLabels>();
+  const combiners = new Map<string, ViewCombiner>();
   aggregator.aggregate = function (workers, contentType) {
     const registry = aggregate.call(this, workers, contentType);
-    const views = new Map<string, View>();
+    const views = new Map<string, View[]>();
     for (const family of workers.flat() as ReportedFamily[]) {
       const report = family.quipu;
       if (report) directory.totals[report.view.kind].readEntries(report.fileName, report.entries);
       // The successor also passes in an earlier result, which holds the metrics of workers that have shut down.
       const view = report?.view ?? aggregatedViews.get(family);
-      if (!view) continue;
-      const shared = defaultLabels.getOrInsertComputed(family.name, () => new SharedLabels());
-      views.set(family.name, { ...view, defaultLabels: shared.add(view.defaultLabels) });
+      if (view) views.getOrInsert(family.name, []).push(view);
     }
     for (const metric of registry.getMetricsAsArray()) {
-      const view = views.get(metric.name);
-      if (view && (metric.aggregator ?? 'sum') === 'sum') aggregatedViews.set(metric, view);
+      const workerViews = views.get(metric.name);
+      if (!workerViews || (metric.aggregator ?? 'sum') !== 'sum') continue;
+      const combiner = combiners.getOrInsertComputed(metric.name, () => new ViewCombiner());
+      aggregatedViews.set(metric, combiner.combine(workerViews));
     }
     return registry;
   };
 }
 
-/** The default labels on which all workers have agreed. Others, such as a worker's ID, do not describe a total. */
+/** Turns the workers' views of one metric into the view of their sum. */
+class ViewCombiner {
+  readonly #defaultLabels = new SharedLabels();
+  readonly #savedLabels = new SharedLabels();
+
+  combine(views: View[]): View {
+    return {
+      ...(views.at(-1) as View),
+      defaultLabels: this.#defaultLabels.update(views.map((view) => view.defaultLabels)),
+      savedLabels: this.#savedLabels.update(views.map((view) => view.savedLabels)),
+      isAggregated: true,
+    };
+  }
+}
+
+/** Finds the default labels on which all workers agree. Others, such as a worker's ID, do not describe a total. */
 class SharedLabels {
-  readonly #labels = new Map<string, string>();
+  readonly #firstValues = new Map<string, string>();
+  /** A label stays in here when only one worker is left, because the total still has the counts of the others. */
   readonly #differing = new Set<string>();
 
-  /** Takes the labels of one worker, and returns the shared ones. */
-  add(labels: Labels): Labels {
-    for (const [name, value] of Object.entries(labels)) {
-      if (this.#labels.getOrInsert(name, value) !== value) this.#differing.add(name);
+  /** Takes the labels of each current worker, and returns the shared ones. */
+  update(workers: Labels[]): Labels {
+    for (const [name, value] of workers.flatMap((labels) => Object.entries(labels))) {
+      if (this.#firstValues.getOrInsert(name, value) !== value) this.#differing.add(name);
     }
-    return Object.fromEntries(this.#labels.entries().filter(([name]) => !this.#differing.has(name)));
+    const isShared = (name: string) => !this.#differing.has(name) && workers.every((labels) => name in labels);
+    return Object.fromEntries(this.#firstValues.entries().filter(([name]) => isShared(name)));
   }
 }

@@ -8,6 +8,9 @@
 //
 // A counter's series has one entry. A summary's has a sum and a count. A histogram's has a sum, and then one entry per
 // bucket with +Inf last. Buckets are not cumulative, and there is no entry for the count.
+//
+// This package appends a Note to the help text. `quipu run` ignores the help when it exports, so Quipu gets no default
+// labels. It keeps keys with different help apart when it merges files, so the notes survive a restart.
 import { endianness } from 'node:os';
 import type { GivenLabels } from './client.js';
 
@@ -20,6 +23,15 @@ const LENGTH_BYTES = 4;
 export const VALUE_BYTES = 8;
 const TIME_BYTES = 8;
 const LITTLE_ENDIAN = endianness() === 'LE';
+const NOTE_PREFIX = '\nquipu:';
+
+interface Note {
+  defaultLabels?: Labels;
+  /** An amount that /metrics adds to the entry's value, but Quipu does not. See Writer.move. */
+  adjustment?: number;
+  /** Makes the key of an adjustment unique. Otherwise, a merge would keep only one of two equal adjustments. */
+  id?: string;
+}
 
 /** Everything that the keys of a series contain. */
 export interface Description {
@@ -28,8 +40,11 @@ export interface Description {
   name: string;
   help: string;
   labels: Labels;
+  defaultLabels: Labels;
   /** A histogram's upper bounds in ascending order, without +Inf. Empty for other kinds. */
   bounds: number[];
+  /** One amount per entry. */
+  adjustments?: { id: string; amounts: number[] };
 }
 
 /** What an entry's key means. */
@@ -37,29 +52,53 @@ export interface Key {
   /** As in Description. */
   name: string;
   labels: Labels;
+  defaultLabels: Labels;
+  /** As in Note. */
+  adjustment: number;
   /** The upper bound of the observations that the entry counts. A counter and a sum have none. */
   bound?: number;
 }
 
-export function encodeKeys(kind: Kind, { metric, name, help, labels, bounds }: Description): string[] {
-  const key = (suffix: string, more?: Labels) => JSON.stringify([metric, name + suffix, { ...labels, ...more }, help]);
-  if (kind === 'counter') return [key('')];
-  if (kind === 'summary') return [key('_sum'), key('_count')];
-  return [key('_sum'), ...[...bounds, '+Inf'].map((bound) => key('_bucket', { le: `${bound}` }))];
+export function encodeKeys(kind: Kind, description: Description): string[] {
+  const { metric, name, help, labels, defaultLabels, bounds, adjustments } = description;
+  const key = (index: number, suffix: string, more?: Labels) => {
+    const note: Note = { defaultLabels, adjustment: adjustments?.amounts[index], id: adjustments?.id };
+    const needsNote = adjustments || Object.keys(defaultLabels).length > 0;
+    const text = needsNote ? help + NOTE_PREFIX + JSON.stringify(note) : help;
+    return JSON.stringify([metric, name + suffix, { ...labels, ...more }, text]);
+  };
+  if (kind === 'counter') return [key(0, '')];
+  if (kind === 'summary') return [key(0, '_sum'), key(1, '_count')];
+  return [key(0, '_sum'), ...[...bounds, '+Inf'].map((bound, i) => key(1 + i, '_bucket', { le: `${bound}` }))];
 }
 
 /** Throws if the key is not valid. */
 export function decodeKey(kind: Kind, key: string): Key {
-  const [metric, sample, labels] = JSON.parse(key);
-  const isValid = [metric, sample, ...Object.values(labels)].every((text) => typeof text === 'string');
+  const [metric, sample, labels, help] = JSON.parse(key);
+  const isValid = [metric, sample, help, ...Object.values(labels)].every((text) => typeof text === 'string');
   if (!isValid) throw new Error(`the key ${key} is not valid`);
-  if (kind === 'counter') return { name: sample, labels };
-  if (sample === `${metric}_sum`) return { name: metric, labels };
-  if (kind === 'summary') return { name: metric, labels, bound: Infinity };
+  const note = decodeNote(help);
+  if (kind === 'counter') return { name: sample, labels, ...note };
+  if (sample === `${metric}_sum`) return { name: metric, labels, ...note };
+  if (kind === 'summary') return { name: metric, labels, bound: Infinity, ...note };
   const { le, ...others } = labels;
   const bound = le === '+Inf' ? Infinity : Number(le);
   if (Number.isNaN(bound)) throw new Error(`the key ${key} has no valid bound`);
-  return { name: metric, labels: others, bound };
+  return { name: metric, labels: others, bound, ...note };
+}
+
+function decodeNote(help: string): Pick<Key, 'defaultLabels' | 'adjustment'> {
+  const start = help.lastIndexOf(NOTE_PREFIX);
+  const note: Note = start < 0 ? {} : JSON.parse(help.slice(start + NOTE_PREFIX.length));
+  return { defaultLabels: note.defaultLabels ?? {}, adjustment: note.adjustment ?? 0 };
+}
+
+export function includesLabels(all: Labels, some: Labels): boolean {
+  return Object.keys(some).every((name) => all[name] === some[name]);
+}
+
+export function equalLabels(a: Labels, b: Labels): boolean {
+  return includesLabels(a, b) && includesLabels(b, a);
 }
 
 /** Converts the values of labels as the client's text does, but leaves out those that are undefined. */

@@ -1,5 +1,5 @@
 import type { Collector, GivenLabels, Metric, Registry } from './client.js';
-import { type Kind, stringLabels } from './format.js';
+import { equalLabels, includesLabels, type Kind, type Labels, stringLabels } from './format.js';
 import type { Series, Writer } from './writer.js';
 
 const tracked = new WeakMap<Collector, PersistedMetric>();
@@ -30,6 +30,11 @@ interface LabelNode {
 
 const newNode = (): LabelNode => ({ children: undefined, series: undefined });
 
+function* walk(node: LabelNode): Generator<LabelNode> {
+  yield node;
+  for (const child of node.children?.values() ?? []) yield* walk(child);
+}
+
 /** Connects a metric of the client to its series in this thread's file. */
 export class PersistedMetric {
   readonly kind: Kind;
@@ -42,6 +47,9 @@ export class PersistedMetric {
   readonly #writer: Writer;
   readonly #root = newNode();
   #bounds: number[] | undefined;
+  /** The registries that give it default labels. If they disagree on a value, the first one wins. */
+  readonly #labelSources = new Set<Registry>();
+  #defaultLabels: Labels = {};
 
   constructor(metric: Metric, kind: Kind, writer: Writer) {
     this.kind = kind;
@@ -63,6 +71,36 @@ export class PersistedMetric {
   get bounds(): number[] {
     this.#bounds ??= [...new Set(this.#metric.upperBounds?.map(Number))].filter(Number.isFinite).sort((a, b) => a - b);
     return this.#bounds;
+  }
+
+  /** The default labels with which its increments are saved. */
+  get defaultLabels(): Labels {
+    return this.#defaultLabels;
+  }
+
+  /** Takes the current default labels of a registry that holds the metric. */
+  updateDefaultLabels(registry: Registry): void {
+    // A service may create a merged registry for each scrape. Keeping them all would be a leak.
+    const names = Object.keys(stringLabels(registry._defaultLabels));
+    if (names.some((name) => !Object.hasOwn(this.#defaultLabels, name))) this.#labelSources.add(registry);
+
+    let labels: Labels = {};
+    for (const source of this.#labelSources) labels = { ...stringLabels(source._defaultLabels), ...labels };
+    if (!equalLabels(labels, this.#defaultLabels)) this.#relabel(labels);
+  }
+
+  // A service may count before it sets its default labels, so a label that is added also applies to this metric's
+  // earlier increments. If a label changes or is removed, they stay with the labels that they had.
+  #relabel(defaultLabels: Labels): void {
+    const onlyAdds = includesLabels(defaultLabels, this.#defaultLabels);
+    this.#defaultLabels = defaultLabels;
+    for (const node of walk(this.#root)) {
+      const previous = node.series;
+      if (!previous) continue;
+      node.series = this.#writer.series({ ...previous.description, defaultLabels });
+      if (onlyAdds) this.#writer.move(previous, node.series);
+    }
+    if (this.hasSeries) this.#writer.save();
   }
 
   /** Saves an increment or an observation. */
@@ -90,6 +128,7 @@ export class PersistedMetric {
       name: this.#shownName(),
       help: `${help}`,
       labels: stringLabels(labels, labelNames),
+      defaultLabels: this.#defaultLabels,
       bounds: this.bounds,
     });
     return node.series;

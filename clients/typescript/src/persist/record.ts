@@ -1,6 +1,6 @@
 // Patches every method through which a client counts. Each patch records only what the client has counted itself, so a
 // call that the client rejects saves nothing. Timers need no patch, because they call observe.
-import type { Client, GivenLabels, Metric, Observer } from './client.js';
+import type { Client, GivenLabels, Metric, Observer, Registry } from './client.js';
 import type { Directory } from './directory.js';
 import type { Kind } from './format.js';
 import { persisted, track } from './metric.js';
@@ -13,12 +13,21 @@ export function patchMetrics(client: Client, directory: Directory): void {
   patchCounter(client.Counter.prototype);
   patchHistogram(client.Histogram.prototype);
   patchSummary(client.Summary.prototype);
+  patchRegistry(client.Registry.prototype);
+}
 
-  const { registerMetric } = client.Registry.prototype;
-  client.Registry.prototype.registerMetric = function (metric) {
+function patchRegistry(prototype: Registry): void {
+  const { registerMetric, setDefaultLabels } = prototype;
+  prototype.registerMetric = function (metric) {
     registerMetric.call(this, metric);
     const state = persisted(metric);
-    if (state) state.registry ??= this;
+    if (!state) return;
+    state.registry ??= this;
+    state.updateDefaultLabels(this);
+  };
+  prototype.setDefaultLabels = function (labels) {
+    setDefaultLabels.call(this, labels);
+    for (const metric of this.getMetricsAsArray()) persisted(metric)?.updateDefaultLabels(this);
   };
 }
 

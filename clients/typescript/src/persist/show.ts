@@ -2,7 +2,7 @@
 // files, and come from the client.
 import { type Client, type Collector, type Family, mapResult, type Registry, type Sample } from './client.js';
 import type { Directory } from './directory.js';
-import { type Kind, type Labels, stringLabels } from './format.js';
+import { equalLabels, includesLabels, type Kind, type Labels, stringLabels } from './format.js';
 import { persisted } from './metric.js';
 import type { Total } from './totals.js';
 
@@ -11,8 +11,12 @@ export interface View {
   kind: Kind;
   names: string[];
   bounds: number[];
-  /** The files have no default labels, because those belong to a registry and can change. */
+  /** The default labels of the registry that shows the totals. */
   defaultLabels: Labels;
+  /** The default labels that the totals must have in the files. They include those of the metric's other registries. */
+  savedLabels: Labels;
+  /** A sum over workers also takes totals that have further default labels, such as a worker's ID. */
+  isAggregated: boolean;
 }
 
 /** The views of the sums over workers, which are not metrics of this thread. */
@@ -21,8 +25,17 @@ export const aggregatedViews = new WeakMap<object, View>();
 export function viewOf(metric: Collector, registry: Registry): View | undefined {
   const state = persisted(metric);
   if (!state) return aggregatedViews.get(metric);
+  // The service may have changed the object that it passed to setDefaultLabels.
+  state.updateDefaultLabels(registry);
   const { kind, names, bounds } = state;
-  return { kind, names, bounds, defaultLabels: stringLabels(registry._defaultLabels) };
+  const defaultLabels = stringLabels(registry._defaultLabels);
+  return { kind, names, bounds, defaultLabels, savedLabels: state.defaultLabels, isAggregated: false };
+}
+
+function totalsOf({ kind, names, savedLabels, isAggregated }: View, directory: Directory): Total[] {
+  const matches = isAggregated ? includesLabels : equalLabels;
+  const totals = names.flatMap((name) => directory.totals[kind].named(name));
+  return totals.filter((total) => matches(total.defaultLabels, savedLabels));
 }
 
 export function patchText({ Registry: { prototype } }: Client, directory: Directory): void {
@@ -31,6 +44,8 @@ export function patchText({ Registry: { prototype } }: Client, directory: Direct
   // The method metrics calls getMetricsAsString for every metric before it returns. One reading serves them all.
   let isFresh = false;
   prototype.metrics = function () {
+    // This comes before the reading, because it can add entries.
+    for (const metric of this.getMetricsAsArray()) persisted(metric)?.updateDefaultLabels(this);
     directory.refresh();
     isFresh = true;
     try {
@@ -45,7 +60,7 @@ export function patchText({ Registry: { prototype } }: Client, directory: Direct
     if (!view) return getMetricsAsString.call(this, metric);
     if (!isFresh) directory.refresh();
     const withTotals = (own: Family) => {
-      const totals = view.names.flatMap((name) => directory.totals[view.kind].named(name));
+      const totals = totalsOf(view, directory);
       return totals.length > 0 ? { ...own, values: samples(view, totals, own) } : own;
     };
     const get = () => mapResult(metric.getForPromString?.() ?? metric.get(), withTotals);

@@ -6,7 +6,7 @@
 import { decodeKey, type Image, type Key, type Kind } from './format.js';
 import type { Entry } from './writer.js';
 
-/** The sum of all entries with one key. */
+/** The sum of all entries with one key, and of the key's adjustment. */
 export interface Total extends Key {
   value: number;
 }
@@ -85,7 +85,7 @@ export class Totals {
   }
 
   #sum(): void {
-    for (const total of this.#byKey.values()) total.value = 0;
+    for (const total of this.#byKey.values()) total.value = total.adjustment;
     for (const { totals, values } of this.#files.values()) {
       totals.forEach((total, index) => {
         total.value += values[index] ?? 0;

@@ -11,12 +11,19 @@ import { warnOnce } from './warn.js';
 /** While writes fail, this is the time between attempts. Every increment makes one too. */
 const RETRY_INTERVAL_MS = 250;
 
-export interface Series {
+/** The place of a series in the file. */
+interface Location {
   /** The position of its first entry among those of the file. */
   index: number;
   /** The offsets of its entries: the value or sum, and then the counts. */
   entries: number[];
-  bounds: number[];
+}
+
+/** A series as one metric sees it. Other metrics with the same name may count in the same entries. */
+export interface Series extends Location {
+  description: Description;
+  /** What this metric has added to each entry. */
+  added: Float64Array;
 }
 
 /** An entry of a file, with its position. */
@@ -30,7 +37,7 @@ export class Writer {
   readonly #kind: Kind;
   readonly #directory: string;
   /** The series by name and labels. Metrics with the same name share them, so that no key is in the file twice. */
-  readonly #series = new Map<string, Map<string, Series>>();
+  readonly #series = new Map<string, Map<string, Location>>();
   #entryCount = 0;
 
   /** Is never closed or replaced. `quipu run` still reads a deleted file, so a second file would count twice. */
@@ -45,7 +52,7 @@ export class Writer {
   #retryTimer: NodeJS.Timeout | undefined;
 
   constructor(kind: Kind, directory: string) {
-    this.fileName = `${kind}_${process.pid}_${randomBytes(8).toString('hex')}.db`;
+    this.fileName = `${kind}_${process.pid}_${randomId()}.db`;
     this.image.used = HEADER_BYTES;
     this.#kind = kind;
     this.#directory = directory;
@@ -53,13 +60,32 @@ export class Writer {
 
   /** Finds or adds a series. A new one reaches the file with the next call of save or record. */
   series(description: Description): Series {
-    const { name, labels, bounds } = description;
-    const id = JSON.stringify(labels, Object.keys(labels).sort());
+    const { name, labels, defaultLabels, adjustments } = description;
+    const id = JSON.stringify([Object.entries(labels).sort(), Object.entries(defaultLabels).sort(), adjustments?.id]);
     const byLabels = this.#series.getOrInsertComputed(name, () => new Map());
-    return byLabels.getOrInsertComputed(id, () => {
+    const { index, entries } = byLabels.getOrInsertComputed(id, () => {
       const index = this.#entryCount;
-      return { index, bounds, entries: encodeKeys(this.#kind, description).map((key) => this.#append(key)) };
+      return { index, entries: encodeKeys(this.#kind, description).map((key) => this.#append(key)) };
     });
+    return { index, entries, description, added: new Float64Array(entries.length) };
+  }
+
+  /**
+   * Moves a metric's counts to a new series that differs only in its default labels. The move reaches the file with the
+   * next call of save or record.
+   *
+   * The values must stay where they are, because `quipu run` could read them halfway through and count them twice. So
+   * this adds entries with the value 0, whose keys tell /metrics to subtract from one series and add to the other.
+   */
+  move(from: Series, to: Series): void {
+    if (from.added.every((amount) => amount === 0)) return;
+    const adjust = ({ description }: Series, amounts: number[]) =>
+      this.series({ ...description, adjustments: { id: randomId(), amounts } });
+    const amounts = [...from.added];
+    const negated = amounts.map((amount) => -amount);
+    adjust(from, negated);
+    adjust(to, amounts);
+    to.added.set(amounts);
   }
 
   /** Returns the entries of all series with a name. */
@@ -70,12 +96,13 @@ export class Writer {
   }
 
   /** Adds an increment or an observation. */
-  record({ entries, bounds }: Series, value: number): void {
-    this.#add(entries[0] as number, value);
+  record(series: Series, value: number): void {
+    this.#add(series, 0, value);
     if (this.#kind !== 'counter') {
+      const { bounds } = series.description;
       let bucket = 0;
       while (bucket < bounds.length && value > (bounds[bucket] as number)) bucket++;
-      this.#add(entries[1 + bucket] as number, 1);
+      this.#add(series, 1 + bucket, 1);
     }
     this.save();
   }
@@ -100,7 +127,9 @@ export class Writer {
     return this.image.append(key);
   }
 
-  #add(entry: number, amount: number): void {
+  #add({ entries, added }: Series, index: number, amount: number): void {
+    const entry = entries[index] as number;
+    (added[index] as number) += amount;
     this.image.add(entry, amount);
     const offset = this.image.valueOffset(entry);
     if (offset >= this.#written) return;
@@ -147,4 +176,8 @@ export class Writer {
     this.#retryTimer = undefined;
     process.off('exit', this.save);
   }
+}
+
+function randomId(): string {
+  return randomBytes(8).toString('hex');
 }
