@@ -120,6 +120,35 @@ func TestServiceEndsWithWrapper(t *testing.T) {
 	expect("TERM")
 }
 
+func TestRunEndsOrphans(t *testing.T) {
+	cmd := wrapped(t, `trap "exit 3" USR1; sh -c 'trap "echo TERM; exit" TERM`+idle+`' & wait`)
+	expect := startWrapped(t, cmd)
+	expect("ready")
+	cmd.Process.Signal(unix.SIGUSR1)
+	expect("TERM")
+	if cmd.Wait(); cmd.ProcessState.ExitCode() != 3 {
+		t.Errorf("got %v, want the service's exit code", cmd.ProcessState)
+	}
+}
+
+func TestRunKillsOrphansThatIgnoreSignals(t *testing.T) {
+	t.Parallel()
+	// Output returns only when the orphan has closed the pipe.
+	out, err := wrapped(t, `trap "" TERM; (sleep 100; echo survived) &`).Output()
+	if err != nil || len(out) > 0 {
+		t.Errorf("got %q, %v", out, err)
+	}
+}
+
+func TestRunPassesActivatedSockets(t *testing.T) {
+	cmd := wrapped(t, `[ "$LISTEN_PID" = $$ ] && cat <&3`)
+	cmd.Path, cmd.Args = "/bin/sh", append([]string{"sh", "-c", `LISTEN_PID=$$ exec "$@" 3<&0`, "sh"}, cmd.Args...)
+	cmd.Stdin = strings.NewReader("socket")
+	if out, err := cmd.CombinedOutput(); err != nil || string(out) != "socket" {
+		t.Errorf("got %q, %v", out, err)
+	}
+}
+
 func TestRunStartsServiceWithoutDirectory(t *testing.T) {
 	startNode(t)
 	cmd := quipuCommand(t, "run --service shop --dir /dev/null/"+filepath.Base(filepath.Dir(t.TempDir()))+" -- sh -c")

@@ -54,8 +54,8 @@ type Exporter struct {
 	workspace atomic.Pointer[workspace] // nil while it cannot be opened
 
 	// These belong to the goroutine that exports.
-	takenOver time.Time // when the other workspaces were last exported
-	hasWarned bool      // the log says that no process has counted
+	takenOver            time.Time // when the other workspaces were last exported
+	hasPolled, isChecked bool      // see checkInUse
 
 	stop  context.CancelFunc
 	loops sync.WaitGroup
@@ -190,12 +190,23 @@ func (e *Exporter) poll(all bool) *workspace {
 		w.close()
 		return nil
 	}
-	if !w.own() && !e.hasWarned && time.Since(e.status.started) >= time.Minute {
-		e.config.Logger.Warn("the service has written no metrics yet; it needs a Prometheus client, "+
-			"and in Node.js also --require quipu-client/persist", "PROMETHEUS_MULTIPROC_DIR", e.LiveDir())
-		e.hasWarned = true
-	}
+	w.own()
+	e.checkInUse(w)
 	return w
+}
+
+// checkInUse reports once if no process has counted in the first minute. It must follow each poll.
+func (e *Exporter) checkInUse(w *workspace) {
+	hasCounted := w.isRunning || e.hasPolled && w.hasGrown // the first poll finds the counts of earlier runs
+	e.hasPolled, w.hasGrown = true, false
+	switch {
+	case hasCounted:
+		e.isChecked = true
+	case !e.isChecked && time.Since(e.status.started) >= time.Minute:
+		e.isChecked = true
+		e.status.Report(unusedFailure, fmt.Errorf("it needs a Prometheus client, in Node.js also "+
+			"--require quipu-client/persist, and PROMETHEUS_MULTIPROC_DIR must be %s", e.LiveDir()))
+	}
 }
 
 // open opens the workspace of a service that may already be running. If the workspace has counted under other names,

@@ -240,13 +240,31 @@ func TestIncompleteHistogramWaits(t *testing.T) {
 	})
 }
 
-func TestCounterReset(t *testing.T) {
+// TestFallingCounter acts like two objects that each write their own total to one entry.
+func TestFallingCounter(t *testing.T) {
 	inWorld(t, func(w *world) {
-		p := w.start().spawn().add(10)
-		pass(interval)
-		p.set(3)
-		pass(interval)
-		w.check("c_total{@} 13")
+		r := w.start(sidecar)
+		p := r.spawn()
+		for _, v := range []float64{100, 10, 101, 11} {
+			p.set(v)
+			pass(interval)
+		}
+		w.check("c_total{@} 101")
+		r.checkReported("skipped", "fallen from 100 to 10")
+	})
+}
+
+// TestArchivesAreNotExported checks the files into which some services merge those of their dead workers.
+func TestArchivesAreNotExported(t *testing.T) {
+	inWorld(t, func(w *world) {
+		r := w.start()
+		r.spawn().add(5).end()
+		for _, name := range []string{"counter_0.db", "counter_archive.db"} {
+			archive := encodeEntries([]entry{{[]byte(counterKey("c_total", nil)), 5}})
+			must(t, os.WriteFile(filepath.Join(r.LiveDir(), name), archive, 0o600))
+		}
+		r.stop()
+		w.check("c_total{@} 5")
 	})
 }
 
@@ -292,9 +310,17 @@ func TestBadEntriesAreSkipped(t *testing.T) {
 func TestWarnsOfServiceWithoutMetrics(t *testing.T) {
 	inWorld(t, func(w *world) {
 		r := w.start()
-		if pass(5 * time.Minute); strings.Count(r.logged(), "--require quipu-client/persist") != 1 {
+		r.spawn().add(1).end()
+		pass(2 * time.Minute)
+		r.spawn().add(1).end()
+		r.kill()
+		r.checkQuiet()
+
+		r = w.start()
+		if pass(5 * time.Minute); strings.Count(r.logged(), "no metrics") != 1 {
 			t.Errorf("the log is %q", r.logged())
 		}
+		r.checkReported("skipped", "--require quipu-client/persist")
 	})
 }
 

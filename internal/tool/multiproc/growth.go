@@ -49,7 +49,7 @@ func (w *workspace) addGrowth(f *file, now time.Time, isRunning, rebooted bool) 
 		}
 		return nil
 	}
-	f.source = inMemory
+	f.source, w.hasGrown = inMemory, true
 	f.positions = append(positions, make([]float64, max(len(entries)-len(positions), 0))...)
 	if len(f.slots) != len(entries) {
 		f.slots = w.slotsOf(f.kind, entries)
@@ -59,9 +59,8 @@ func (w *workspace) addGrowth(f *file, now time.Time, isRunning, rebooted bool) 
 			continue
 		}
 		s.series.used = now
-		if !s.advance(&f.positions[i], entries[i].value, again[i].value, rebooted) {
-			w.reporter.Report(stream.SkipFailure,
-				fmt.Errorf("%s has the value %v, which cannot be counted", s.series.Key(), entries[i].value))
+		if err := s.advance(&f.positions[i], entries[i].value, again[i].value, rebooted); err != nil {
+			w.reporter.Report(stream.SkipFailure, fmt.Errorf("%s: %w", s.series.Key(), err))
 		}
 	}
 	return nil
@@ -91,31 +90,30 @@ func (w *workspace) positionsOf(f *file, entries []entry) (positions []float64, 
 
 func isFinite(v float64) bool { return !math.IsNaN(v) && !math.IsInf(v, 0) }
 
-// advance adds the growth of an entry to its series, and moves its position. first and second are from two reads. It
-// returns false if the entry has an impossible value.
-func (s slot) advance(position *float64, first, second float64, rebooted bool) bool {
+// advance adds the growth of an entry to its series, and moves its position. first and second are from two reads.
+func (s slot) advance(position *float64, first, second float64, rebooted bool) error {
 	low, high := min(first, second), max(first, second)
 	canFall := s.bucket == sumBucket && s.series.Kind != stream.Counter // observations can be negative
-	const maxCount = 1 << 53
-	if !isFinite(low) || low < 0 && !canFall || s.bucket != sumBucket && (low >= maxCount || low != math.Trunc(low)) {
-		return false
-	}
 	growth := low - *position
+	const maxCount = 1 << 53
+	if !isFinite(s.series.Sum+growth) || low < 0 && !canFall ||
+		s.bucket != sumBucket && (low >= maxCount || low != math.Trunc(low)) {
+		return fmt.Errorf("the value %v cannot be counted", low)
+	}
 	switch {
 	case growth >= 0:
 	case rebooted: // a power loss has left an old page
 		growth = 0
 	case canFall:
-	case high < *position: // the service has reset the counter
-		growth = low
+	case high < *position:
+		// Two objects that overwrite each other's values look like a reset each time, and would count again and again.
+		return fmt.Errorf("it has fallen from %v to %v, and is not counted until it passes that value: "+
+			"do not reset it, and create it only once per process", *position, high)
 	default: // half of a value
-		return true
-	}
-	if !isFinite(s.series.Sum + growth) {
-		return false
+		return nil
 	}
 	if *position = low; growth == 0 {
-		return true
+		return nil
 	}
 	if s.bucket == sumBucket {
 		s.series.Sum += growth
@@ -123,7 +121,7 @@ func (s slot) advance(position *float64, first, second float64, rebooted bool) b
 		s.series.Counts[s.bucket] += uint64(growth)
 	}
 	s.series.IsAcknowledged = false
-	return true
+	return nil
 }
 
 // slotsOf returns a slot for each entry of a file, and creates the series that are missing.

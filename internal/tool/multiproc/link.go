@@ -25,7 +25,7 @@ const positionsSuffix = ".positions"
 
 var (
 	// processName does not match gauges, merged files, or the archives into which some services merge old files.
-	processName = regexp.MustCompile(`^(counter|histogram|summary)_(\d{1,9})(?:_[0-9a-z]+)?\.db$`)
+	processName = regexp.MustCompile(`^(counter|histogram|summary)_([1-9]\d{0,8})(?:_[0-9a-z]+)?\.db$`)
 	linkName    = regexp.MustCompile(`^(\d{1,18})_(counter|histogram|summary)_(\d{1,9})$`)
 )
 

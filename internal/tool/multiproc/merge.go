@@ -113,7 +113,9 @@ func (w *workspace) sumFiles(kind stream.Kind, names []string) (sums []entry, er
 				i, index[string(e.key)] = len(sums), len(sums)
 				sums = append(sums, entry{key: slices.Clone(e.key)})
 			}
-			sums[i].value += e.value
+			if isFinite(e.value) { // one NaN would otherwise outlast every restart
+				sums[i].value += e.value
+			}
 		}
 		if len(sums) > maxMergedEntries {
 			return nil, fmt.Errorf("the %ss of earlier runs have over %d samples: use fewer label values",

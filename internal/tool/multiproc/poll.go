@@ -40,6 +40,7 @@ type poller struct {
 	first, second reader
 	samples       map[stream.Kind]map[string]*sample // a cache of parseSample
 	turn          int                                // the number of the last idle file that was read in turn
+	hasGrown      bool                               // a poll has found new counts
 	isRunning     bool                               // the last poll has found a file with a writer
 
 	// These are the files whose writers have ended, and that settle has yet to handle.

@@ -17,6 +17,9 @@ var (
 	mergeFailure = stream.Failure{
 		Reason: stream.RestoreFailure.Reason, Message: "cannot keep the values of earlier runs; /metrics starts from 0",
 	}
+	unusedFailure = stream.Failure{
+		Reason: stream.SkipFailure.Reason, Message: "the service has written no metrics in its first minute",
+	}
 	directoryFailure = stream.Failure{
 		Reason: stream.FileFailure.Reason, Message: "cannot use the metrics directory; the service runs anyway",
 	}

@@ -221,14 +221,13 @@ func (w *workspace) repairLive() error {
 	return nil
 }
 
-// own records that the workspace's wrapper or sidecar is alive. It reports whether any process has ever counted here.
-func (w *workspace) own() (hasCounted bool) {
+// own records that the workspace's wrapper or sidecar is alive.
+func (w *workspace) own() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if now := wallTime(); now.Sub(w.progress.Owned).Abs() >= time.Minute {
 		w.progress.Owned, w.mustSave = now, true
 	}
-	return w.lastFile > 0
 }
 
 // account returns the account to which the files add.

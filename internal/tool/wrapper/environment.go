@@ -4,23 +4,24 @@ package wrapper
 
 import (
 	"archive/zip"
-	_ "embed"
+	"embed"
 	"fmt"
+	"io/fs"
 	"os"
 
 	"golang.org/x/sys/unix"
 )
 
-//go:embed sitecustomize.py
-var pythonGuard []byte
+//go:embed python/*.py
+var pythonModules embed.FS
 
 // Environment returns this process's environment, with the variables that make a service count in dir. Even with an
-// error, the result is usable, but a Python service would then crash if dir became full.
+// error, the result is usable, but lacks the protections of python/quipu_guard.py.
 func Environment(dir string) ([]string, error) {
 	env := append(os.Environ(), "PROMETHEUS_MULTIPROC_DIR="+dir)
 	path, err := publishPythonGuard()
 	if err != nil {
-		return env, fmt.Errorf("protect Python from a full directory: %w", err)
+		return env, fmt.Errorf("guard the Prometheus client for Python: %w", err)
 	}
 	if others := os.Getenv("PYTHONPATH"); others != "" {
 		path += ":" + others
@@ -46,12 +47,16 @@ func publishPythonGuard() (string, error) {
 	}
 	defer f.Close()
 	archive := zip.NewWriter(f)
-	module, err := archive.CreateHeader(&zip.FileHeader{Name: "sitecustomize.py"})
-	if err != nil {
-		return "", err
-	}
-	if _, err := module.Write(pythonGuard); err != nil {
-		return "", err
+	modules, _ := fs.ReadDir(pythonModules, "python") // embedded files can always be read
+	for _, module := range modules {
+		source, _ := pythonModules.ReadFile("python/" + module.Name())
+		member, err := archive.CreateHeader(&zip.FileHeader{Name: module.Name()}) // Python may lack zlib
+		if err != nil {
+			return "", err
+		}
+		if _, err := member.Write(source); err != nil {
+			return "", err
+		}
 	}
 	return path, archive.Close()
 }

@@ -6,11 +6,13 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"log/slog"
 	"os"
 	"os/exec"
 	"os/signal"
 	"runtime"
 	"slices"
+	"strconv"
 	"sync/atomic"
 	"syscall"
 
@@ -32,14 +34,15 @@ var (
 
 // Wrapper runs one service.
 type Wrapper struct {
+	logger     *slog.Logger
 	signals    chan os.Signal
 	wasStopped atomic.Bool
 }
 
 // New takes over the signals of this process for the rest of its life. Those that arrive before the service starts are
 // passed on then.
-func New() *Wrapper {
-	w := &Wrapper{signals: make(chan os.Signal, 32)}
+func New(logger *slog.Logger) *Wrapper {
+	w := &Wrapper{logger: logger, signals: make(chan os.Signal, 32)}
 	for _, s := range forwarded {
 		if !signal.Ignored(s) { // as under nohup, where the service must ignore it too
 			signal.Notify(w.signals, s)
@@ -53,18 +56,18 @@ func New() *Wrapper {
 func (w *Wrapper) WasStopped() bool { return w.wasStopped.Load() }
 
 // Run runs a command with the given environment, and returns its exit code as a shell would. The error describes any
-// code other than 0. Run reaps all children of this process, because a container's first process inherits orphans.
+// code other than 0. Run reaps all children of this process. When the command has ended, it ends the others.
 func (w *Wrapper) Run(command, env []string) (code int, err error) {
 	// If this process is killed, its supervisor starts another. The service must then make room for its successor.
 	// Linux sends that signal when the thread ends that has started the child.
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
-	cmd := exec.Command(command[0], command[1:]...)
+	if err := adoptOrphans(); err != nil {
+		w.logger.Warn("cannot adopt the service's processes; they may outlive it", "error", err)
+	}
+	cmd := newCommand(command)
 	cmd.Stdin, cmd.Stdout, cmd.Stderr, cmd.Env = os.Stdin, os.Stdout, os.Stderr, env
 	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: unix.SIGTERM}
-	if errors.Is(cmd.Err, exec.ErrDot) {
-		cmd.Err = nil // the user's PATH asks for it
-	}
 	// A container's first process gets SIGINT both from its terminal and from its engine, and cannot tell them apart.
 	// So the service gets the terminal for itself.
 	cmd.SysProcAttr.Foreground = os.Getpid() == 1 && isInForeground()
@@ -74,19 +77,39 @@ func (w *Wrapper) Run(command, env []string) (code int, err error) {
 		return 126, err
 	}
 	go w.forward(cmd.Process)
+	code, err = wait(cmd.Process.Pid, command[0])
+	if n := endOrphans(); n > 0 {
+		w.logger.Info("ended the processes that the service has left behind", "processes", n)
+	}
+	return code, err
+}
 
+func newCommand(args []string) *exec.Cmd {
+	// systemd's socket activation names the process that may use the sockets. The shell has the service's future ID.
+	if os.Getenv("LISTEN_PID") == strconv.Itoa(os.Getpid()) {
+		args = append([]string{"/bin/sh", "-c", `unset LISTEN_PIDFDID; LISTEN_PID=$$ exec "$@"`, "sh"}, args...)
+	}
+	cmd := exec.Command(args[0], args[1:]...)
+	if errors.Is(cmd.Err, exec.ErrDot) {
+		cmd.Err = nil // the user's PATH asks for it
+	}
+	return cmd
+}
+
+// wait reaps children until the service has ended. Its results are those of Run.
+func wait(service int, name string) (code int, err error) {
 	for {
 		var status unix.WaitStatus
 		pid, err := unix.Wait4(-1, &status, 0, nil)
 		switch {
 		case errors.Is(err, unix.EINTR):
 		case err != nil:
-			return 1, fmt.Errorf("wait for %s: %w", command[0], err)
-		case pid != cmd.Process.Pid:
+			return 1, fmt.Errorf("wait for %s: %w", name, err)
+		case pid != service:
 		case status.Signaled():
-			return 128 + int(status.Signal()), fmt.Errorf("%s ended with %s", command[0], unix.SignalName(status.Signal()))
+			return 128 + int(status.Signal()), fmt.Errorf("%s ended with %s", name, unix.SignalName(status.Signal()))
 		case status.ExitStatus() != 0:
-			return status.ExitStatus(), fmt.Errorf("%s exited with status %d", command[0], status.ExitStatus())
+			return status.ExitStatus(), fmt.Errorf("%s exited with status %d", name, status.ExitStatus())
 		default:
 			return 0, nil
 		}
