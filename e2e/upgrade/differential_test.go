@@ -24,6 +24,7 @@ package upgrade
 //	quotarules  names, periods, holds, reservations, replies       quota-lengths, quotas, calendars
 //	otlp        translated names and bounds, overflow series       otlp-names
 //	otlp        identities, states, senders, unions, the horizon   otlp-names, otlp-streams
+//	otlp        censuses of scraped targets                        otlp-streams
 //	scrape      markers of idle series                             otlp-streams
 //	accesslog   identities, checksums, marks, counted names        logs
 //	raftstore   NODE file, log frames                              handovers

@@ -38,7 +38,7 @@ type feature struct {
 var allFeatures = []feature{
 	timeZone, counters, expiry, hashes, itemSets, atomicBatches, redisCommands, scripts,
 	events, closedPeriod, erasedSubject, quotas, reservations, ownAmounts, openTelemetry, accessLog,
-	settlementRules, readsAtTime, backfill, middleware,
+	settlementRules, readsAtTime, backfill, middleware, scrapedTarget,
 }
 
 // f keeps the requests below short.
@@ -551,6 +551,23 @@ var middleware = feature{
 		default:
 			expectMinutes(v, name, len(v.remembered["rounds with minutes"]))
 		}
+	},
+}
+
+// Each scrape has one more series, with the value 5. After the upgrade it counts, because the previous scrape has been
+// sent or retried since then.
+var scrapedTarget = feature{
+	name:    "scraped target",
+	version: store.ScrapeVersion,
+	write: func(v *visit, n int) {
+		if n > max(v.rounds, 1) && v.client.version >= store.ScrapeVersion {
+			v.remembered["counted series"] += "."
+		}
+		body, _ := json.Marshal(object{"resourceMetrics": []object{scrapeMessage(v.created.Add(time.Duration(n)), n)}})
+		v.expect("POST /v1/metrics", string(body), `{}`)
+	},
+	read: func(v *visit, _ int) {
+		v.expectUsage("name=http_requests_total", 5*len(v.remembered["counted series"]))
 	},
 }
 

@@ -190,6 +190,31 @@ func (g *generator) otlpNames() {
 	inChunks(metrics, 200, g.exportFromSDK)
 }
 
+// scrapeMessage returns a complete scrape from a Collector, with n series of a request metric that have the value 5.
+func scrapeMessage(at time.Time, n int) object {
+	var points []object
+	for i := range n {
+		route := attribute("route", stringValue(fmt.Sprint(i)))
+		points = append(points, object{"timeUnixNano": nanos(at), "asDouble": 5, "attributes": []object{route}})
+	}
+	metrics := []object{{"name": "http_requests_total", "sum": object{
+		"isMonotonic": true, "aggregationTemporality": cumulativeTemporality, "dataPoints": points,
+	}}}
+	addGauge := func(name string, value int) {
+		point := object{"timeUnixNano": nanos(at), "asDouble": value}
+		metrics = append(metrics, object{"name": name, "gauge": object{"dataPoints": []object{point}}})
+	}
+	addGauge("up", 1)
+	addGauge("scrape_duration_seconds", 0)
+	addGauge("scrape_series_added", 1)
+	addGauge("scrape_samples_scraped", n)
+	addGauge("scrape_samples_post_metric_relabeling", n)
+	return object{
+		"resource":     object{"attributes": []object{attribute("url.scheme", stringValue("http"))}},
+		"scopeMetrics": []object{{"metrics": metrics}},
+	}
+}
+
 // An otlpStream is a metric with one set of attributes, whose values grow from one export to the next.
 type otlpStream struct {
 	metric, point object // the fields that never change
@@ -371,6 +396,10 @@ func (g *generator) otlpStreams() {
 		for _, senders := range groups {
 			exportAll(senders, g.now.Add(ahead))
 		}
+	}
+	g.tenant = groups[0][0].tenant // whose horizon advances below
+	for n := 1; n <= 3; n++ {
+		g.export(scrapeMessage(g.now.Add(time.Duration(n)), n))
 	}
 
 	g.beginTimed()
