@@ -58,7 +58,8 @@ func (e *Exporter) prepare() *workspace {
 		e.status.Report(directoryFailure, fmt.Errorf("%w; nothing is exported, because of: %w", err, spareErr))
 		return nil
 	}
-	e.status.Report(directoryFailure, fmt.Errorf("%w; using %s instead", err, e.spareDir()))
+	e.status.Report(directoryFailure, fmt.Errorf("%w; using %s instead, whose latest counts a container's crash loses",
+		err, e.spareDir()))
 	return w
 }
 
@@ -127,7 +128,7 @@ func (e *Exporter) takeOverWorkspace(ctx context.Context, root, dir string) erro
 	pollErr := w.poll(true /* all */)
 	e.status.Report(stream.FileFailure, pollErr)
 	if err := e.export(ctx, w, true /* isLast */); err != nil {
-		return err
+		return fmt.Errorf("the counts that an earlier run has left in %s (to discard them, delete it): %w", dir, err)
 	}
 	if pollErr == nil && len(w.files) == 0 && w.account().isExported() && time.Since(w.progress.Owned) > keepAbandoned {
 		e.status.Report(stream.FileFailure, w.remove())

@@ -6,12 +6,17 @@ import (
 	"bytes"
 	"encoding/json"
 	"fmt"
+	"io"
+	"net/http"
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 	"time"
 
+	"github.com/quipudb/quipu/clients/go/client"
 	"github.com/quipudb/quipu/clients/go/persist/stream"
+	"github.com/quipudb/quipu/internal/metering/otlp"
 )
 
 func TestWrappersShareDirectory(t *testing.T) {
@@ -76,6 +81,39 @@ func TestChangedService(t *testing.T) {
 			})
 		})
 	}
+}
+
+// TestForbiddenTenant checks that the log says what to do, first about the flag, and then about the leftover counts.
+func TestForbiddenTenant(t *testing.T) {
+	inWorld(t, func(w *world) {
+		w.handle(func(r *http.Request) (*http.Response, error) {
+			if r.Header.Get("X-Scope-Orgid") == "acme" {
+				return w.serve(r)
+			}
+			return &http.Response{
+				StatusCode: http.StatusForbidden, Header: http.Header{"Content-Type": {string(otlp.Protobuf)}},
+				Body: io.NopCloser(bytes.NewReader(otlp.Protobuf.Status("not allowed"))),
+			}, nil
+		})
+		wrong := w.start()
+		wrong.spawn().add(1).end()
+		wrong.stop()
+		right := w.start(func(c *Config) {
+			cl, err := client.New(client.Config{Tenant: "acme", HTTPClient: &http.Client{Transport: *w.intercept.Load()}})
+			must(t, err)
+			c.Client = cl
+		})
+		right.spawn().add(2)
+		right.stop()
+		if got := parseSamples(w.get("/v1/tenants/acme/metrics"))[`c_total{job="shop"}`]; got != "2" {
+			t.Errorf("the new tenant has %q", got)
+		}
+		for r, want := range map[*run]string{wrong: "check --tenant", right: "has left in " + wrong.path("")} {
+			if !strings.Contains(r.logged(), want) {
+				t.Errorf("the log lacks %q:\n%s", want, r.logged())
+			}
+		}
+	})
 }
 
 func TestUnusableDirectory(t *testing.T) {

@@ -15,6 +15,7 @@ import (
 
 	"github.com/quipudb/quipu/clients/go/client"
 	"github.com/quipudb/quipu/clients/go/persist/stream"
+	"github.com/quipudb/quipu/clients/go/quipu"
 )
 
 const (
@@ -239,6 +240,9 @@ func (e *Exporter) export(ctx context.Context, w *workspace, isLast bool) error 
 	current := w.account()
 	for _, a := range slices.Backward(w.progress.Accounts) { // the token may no longer allow an earlier one
 		err := a.export(ctx, e, a == current && w.isRunning && !isLast, save)
+		if errors.Is(err, quipu.ErrForbidden) && a.isFor(e.source) {
+			err = fmt.Errorf("%w: check --tenant, and the token's permissions", err)
+		}
 		if err != nil && !errors.Is(err, saveErr) {
 			errs = append(errs, err)
 		}
