@@ -27,6 +27,9 @@ type recipe struct {
 	node            *e2e.Server
 	program, config string
 	want            e2e.Totals
+	log             e2e.OutputBuffer // of all runs of the Collector
+	// omitted is the series and the value that the only partial success must name, or empty if there must be none.
+	omitted string
 }
 
 // newRecipe takes the configuration under a heading. replacements has alternating old and new texts.
@@ -48,13 +51,22 @@ func newRecipe(t *testing.T, heading string, replacements ...string) *recipe {
 	if err := os.WriteFile(r.config, []byte(text), 0o600); err != nil {
 		t.Fatal(err)
 	}
+	t.Cleanup(r.checkLog)
 	return r
 }
 
+func (r *recipe) checkLog() {
+	log, want := r.log.String(), min(len(r.omitted), 1)
+	if r.t.Failed() || strings.Count(log, "Partial success") != want || !strings.Contains(log, r.omitted) {
+		r.t.Errorf("want %d partial successes with %q; the Collector's log:\n%s", want, r.omitted, log)
+	}
+}
+
 func (r *recipe) startCollector() (kill func()) {
-	var log e2e.OutputBuffer
+	const ready = "Everything is ready"
+	starts := strings.Count(r.log.String(), ready)
 	cmd := exec.Command(r.program, "--config", r.config)
-	cmd.Stderr = &log
+	cmd.Stderr = &r.log
 	if err := cmd.Start(); err != nil {
 		r.t.Fatal(err)
 	}
@@ -62,14 +74,10 @@ func (r *recipe) startCollector() (kill func()) {
 		cmd.Process.Kill()
 		cmd.Wait()
 	}
-	r.t.Cleanup(func() {
-		if kill(); r.t.Failed() || strings.Contains(log.String(), "Partial success") {
-			r.t.Errorf("the Collector's log:\n%s", log.String())
-		}
-	})
+	r.t.Cleanup(kill)
 	e2e.WaitFor(r.t, "the Collector", func() error {
-		if !strings.Contains(log.String(), "Everything is ready") {
-			return fmt.Errorf("its log is %q", log.String())
+		if log := r.log.String(); strings.Count(log, ready) == starts {
+			return fmt.Errorf("its log is %q", log)
 		}
 		return nil
 	})
@@ -118,7 +126,7 @@ func TestStatsDRecipe(t *testing.T) {
 	r.checkNoAlert()
 }
 
-// TestScrapeRecipe restarts the Collector, and then the target.
+// TestScrapeRecipe restarts the Collector, and then the target. New series appear while the Collector is up and down.
 func TestScrapeRecipe(t *testing.T) {
 	for _, created := range []bool{true, false} {
 		t.Run(fmt.Sprint("created=", created), func(t *testing.T) {
@@ -138,7 +146,9 @@ func TestScrapeRecipe(t *testing.T) {
 				latency = prometheus.NewHistogram(prometheus.HistogramOpts{Name: "latency", Buckets: []float64{1}})
 				size = prometheus.NewSummary(prometheus.SummaryOpts{Name: "size"})
 				next := prometheus.NewRegistry()
-				next.MustRegister(orders, latency, size)
+				up := prometheus.NewGauge(prometheus.GaugeOpts{Name: "up"}) // as in express-prom-bundle
+				up.Set(1)
+				next.MustRegister(orders, latency, size, up)
 				registry.Store(next)
 			}
 			// serve handles n requests, of which Quipu must count the given number.
@@ -161,13 +171,16 @@ func TestScrapeRecipe(t *testing.T) {
 				serve("200", 1000, 1000)
 			} else {
 				serve("200", 1000, 0)
+				r.omitted = `latency_count{job=\"shop\"} = 1000`
 			}
 			kill := r.startCollector()
 			r.waitForTotals()
 			serve("200", 10, 10)
+			serve("503", 40, 40)
 			r.waitForTotals()
 			kill()
 			serve("200", 8, 8)
+			serve("404", 2, 2)
 			r.startCollector()
 			r.waitForTotals()
 			startTarget()
@@ -176,6 +189,8 @@ func TestScrapeRecipe(t *testing.T) {
 				serve("200", 2000, 2000)
 			} else {
 				serve("200", 5, 5)
+				r.waitForTotals() // a series that appears while others vanish would be a baseline
+				serve("500", 3, 3)
 			}
 			r.waitForTotals()
 			if created {

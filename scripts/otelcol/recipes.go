@@ -3,6 +3,7 @@
 package main
 
 import (
+	"github.com/open-telemetry/opentelemetry-collector-contrib/processor/transformprocessor"
 	"github.com/open-telemetry/opentelemetry-collector-contrib/receiver/prometheusreceiver"
 	"github.com/open-telemetry/opentelemetry-collector-contrib/receiver/statsdreceiver"
 	"go.opentelemetry.io/collector/exporter/otlphttpexporter"
@@ -13,6 +14,9 @@ import (
 func addPipeline(f *otelcol.Factories) (err error) {
 	f.Receivers, err = otelcol.MakeFactoryMap(prometheusreceiver.NewFactory(), statsdreceiver.NewFactory())
 	if err != nil {
+		return err
+	}
+	if f.Processors, err = otelcol.MakeFactoryMap(transformprocessor.NewFactory()); err != nil {
 		return err
 	}
 	f.Exporters, err = otelcol.MakeFactoryMap(otlphttpexporter.NewFactory())
