@@ -103,7 +103,7 @@ log: ## Follow the logs of the local cluster
 dev: ## Run a cluster under Delve, and rebuild it when the source changes
 	@scripts/dev.sh
 
-example: build ## Run an instrumented web service with a cluster, traffic and Prometheus
+example: build ## Run a Go and a Python service with a cluster, traffic and Prometheus
 	@examples/run.sh
 
 simulate: build ## Watch a cluster count exactly through crashes and partitions (SECONDS=60)

@@ -1,10 +1,10 @@
 #!/usr/bin/env bash
-# Implements "make example": runs a Quipu cluster, three replicas of the web service and traffic, until Ctrl-C.
-# It also bills a few customers. It adds HAProxy and Prometheus if they are installed, and restarts a replica that
-# exits. It accepts the variables of "make up", and these:
+# Implements "make example": runs a Quipu cluster, three replicas of a Go service, a Python service and traffic, until
+# Ctrl-C. It also bills a few customers. It adds HAProxy and Prometheus if they are installed, and restarts a service
+# that exits. It accepts the variables of "make up", and these:
 #
 #   EXAMPLE_DATA     directory for data, logs and process IDs (default: data-example)
-#   WEB_PORT         port of the shop's HAProxy; the replicas use the following three (default: 8100)
+#   WEB_PORT         port of the shop's HAProxy; its replicas and the Python service use the next four (default: 8100)
 #   PROMETHEUS_PORT  (default: 9090)
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -14,6 +14,8 @@ prometheus_addr=127.0.0.1:${PROMETHEUS_PORT:-9090}
 quipu=127.0.0.1:${HTTP_PORT:-8080}
 shop=127.0.0.1:$web_port
 replicas=(127.0.0.1:$((web_port + 1)) 127.0.0.1:$((web_port + 2)) 127.0.0.1:$((web_port + 3)))
+reviews=127.0.0.1:$((web_port + 4))
+python=(scripts/python.sh examples/flaskservice/requirements.txt -B)
 export DATA=$dir/cluster
 PATH=$PATH:/usr/sbin # for HAProxy
 
@@ -27,7 +29,14 @@ in_use() { (: <>"/dev/tcp/${1/://}") 2>/dev/null; }
 
 running() { [ -e "$dir/$1.pid" ] && kill -0 "$(<"$dir/$1.pid")" 2>/dev/null; }
 
-# stop waits for the replicas' last exports before it stops Quipu.
+# keep_running NAME COMMAND... starts a command, unless it is running.
+keep_running() {
+	running "$1" && return
+	[ ! -e "$dir/$1.pid" ] || echo "restarting $1, which has exited; see $dir/$1.log"
+	start "$@"
+}
+
+# stop waits for the services' last exports before it stops Quipu.
 stop() {
 	trap '' INT TERM HUP
 	echo "stopping"
@@ -45,6 +54,12 @@ send_traffic() {
 			curl --silent --max-time 5 "http://$address/prices/{coffee,cocoa}" >/dev/null || true
 			curl --silent --max-time 5 --request POST "http://$address/orders/{coffee,coffee,tea}" >/dev/null || true
 		done
+	done
+}
+
+post_reviews() {
+	while sleep 0.2; do
+		curl --silent --max-time 5 --request POST "http://$reviews/reviews/{coffee,tea}" >/dev/null || true
 	done
 }
 
@@ -82,14 +97,18 @@ if in_use "$quipu"; then
 	echo "$quipu is in use; if make up is running, run make down first; after a crash of the example, run make down DATA=$DATA" >&2
 	exit 1
 fi
-for address in "$shop" "${replicas[@]}"; do
+for address in "$shop" "${replicas[@]}" "$reviews"; do
 	if in_use "$address"; then
-		echo "$address is in use; set WEB_PORT to the first of four free ports" >&2
+		echo "$address is in use; set WEB_PORT to the first of five free ports" >&2
 		exit 1
 	fi
 done
 echo "building bin/webservice" >&2
 go build -o bin/webservice ./examples/webservice
+has_reviews=false
+if [ "$(uname)" = Linux ] && "${python[@]}" -c 'import flask'; then
+	has_reviews=true
+fi
 mkdir -p "$dir"
 rm -f "$dir"/*.pid
 echo $$ >"$dir/example.pid"
@@ -105,6 +124,12 @@ if command -v haproxy >/dev/null; then
 else
 	start traffic send_traffic "${replicas[@]}"
 	echo "Shop:        ${replicas[*]}, without HAProxy, which is not installed"
+fi
+if $has_reviews; then
+	start reviewers post_reviews
+	echo "Reviews:     http://$reviews/metrics, a Flask service under quipu run"
+else
+	echo "Reviews:     not started, because this service needs Linux, Python and Flask"
 fi
 start customers bill_customers
 echo "Customers:   http://$quipu/#usage?tenant=default and http://$quipu/#quotas?tenant=default"
@@ -123,23 +148,35 @@ echo "Crash a replica, and see it return with its values:"
 echo "  curl -s ${replicas[0]}/metrics | grep ^shop_"
 echo "  kill -9 \$(cat $dir/replica-0.pid); sleep 3"
 echo "  curl -s ${replicas[0]}/metrics | grep ^shop_"
+if $has_reviews; then
+	echo
+	echo "Crash the Python service, with its workers and quipu run:"
+	echo "  curl -s $reviews/metrics | grep ^reviews_"
+	echo "  kill -9 -\$(cat $dir/reviews.pid); sleep 3"
+	echo "  curl -s $reviews/metrics | grep ^reviews_"
+fi
 echo
 echo "The logs are in $dir. Press Ctrl-C to stop; the totals remain."
 echo
-echo "See the shop's requests, errors and latency at:"
+echo "See the services' requests, errors and latency at:"
 echo "  http://$quipu/#services?tenant=default"
 
 while :; do
 	for i in "${!replicas[@]}"; do
-		running "replica-$i" && continue
-		[ ! -e "$dir/replica-$i.pid" ] || echo "restarting replica-$i, which has exited; see $dir/replica-$i.log"
-		start "replica-$i" bin/webservice -server "$quipu" -node "replica-$i" -dir "$dir/replica-$i" -listen "${replicas[i]}"
+		keep_running "replica-$i" \
+			bin/webservice -server "$quipu" -node "replica-$i" -dir "$dir/replica-$i" -listen "${replicas[i]}"
 	done
+	if $has_reviews; then
+		# setsid puts all its processes in one group, so that one command can kill them.
+		keep_running reviews setsid bin/quipu run --server "$quipu" --service reviews --dir "$dir/reviews" -- \
+			"${python[@]}" -m gunicorn --chdir examples/flaskservice --bind "$reviews" --workers 2 --preload \
+			--no-control-socket app:app
+	fi
 	for name in haproxy prometheus; do
 		if [ -e "$dir/$name.pid" ] && ! running $name; then
 			echo "$name has exited; see $dir/$name.log" >&2
 			exit 1
 		fi
 	done
-	{ sleep 1; } 2>/dev/null # hides the shell's own message about a killed replica
+	{ sleep 1; } 2>/dev/null # hides the shell's own message about a killed service
 done

@@ -23,12 +23,16 @@ lint_go() {
 }
 
 lint_python() {
-	local python=(scripts/python.sh clients/python/requirements-dev.txt) sources
+	local python=(scripts/python.sh clients/python/requirements-dev.txt) sources flask
 	export RUFF_CACHE_DIR=.run/ruff-cache MYPY_CACHE_DIR=.run/mypy-cache
 	check "${python[@]}" -m ruff format --quiet --diff
 	check "${python[@]}" -m ruff check --quiet
-	sources=$("${python[@]}" -m ruff check --show-files | sed "s|^$(pwd -P)/||" | grep -v /testdata/)
-	check xargs "${python[@]}" -m mypy --config-file clients/python/pyproject.toml --no-error-summary <<<"$sources"
+	local mypy=("${python[@]}" -m mypy --config-file clients/python/pyproject.toml --no-error-summary)
+	sources=$("${python[@]}" -m ruff check --show-files | sed "s|^$(pwd -P)/||" | grep -v -e /testdata/ -e /flaskservice/)
+	check xargs "${mypy[@]}" <<<"$sources"
+	# This example has packages of its own.
+	flask=$(scripts/python.sh examples/flaskservice/requirements.txt -c 'import sys; print(sys.executable)')
+	check "${mypy[@]}" --python-executable "$flask" examples/flaskservice
 }
 
 lint_javascript() {

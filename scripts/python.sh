@@ -4,7 +4,7 @@
 set -euo pipefail
 requirements=$1
 shift
-venv=$(cd "$(dirname "$0")/.." && pwd)/.run/venv-$(basename "$requirements" .txt)
+venv=$(cd "$(dirname "$0")/.." && pwd)/.run/venv-$(tr / - <<<"${requirements%.txt}")
 
 if ! cmp -s "$requirements" "$venv/requirements.txt"; then
 	echo "installing Python tools into $venv" >&2

@@ -35,7 +35,7 @@ func TestMetricsGuide(t *testing.T) {
 }
 
 // TestExample runs make example, and kills each replica and each Quipu node. The replicas' series in Prometheus must
-// never decrease, and must finally add up to Quipu's totals.
+// never decrease, and must finally add up to Quipu's totals. It also kills the Python service.
 func TestExample(t *testing.T) {
 	e := startExample(t)
 	progress := func() { // waits for a new order on each replica
@@ -57,6 +57,7 @@ func TestExample(t *testing.T) {
 	e.kill(e.pid("replica-0"))
 	e.killNodes(0, 1, 2)
 	progress()
+	e.checkPythonService()
 
 	e.kill(e.pid("traffic"))
 	var text bytes.Buffer
@@ -80,29 +81,59 @@ func TestExample(t *testing.T) {
 	e.stop()
 }
 
+// checkPythonService kills the Flask service as the README says. Its counter must continue, and match Quipu's.
+func (e *example) checkPythonService() {
+	const metric = "reviews_posted_total"
+	read := func(url string) float64 {
+		var text bytes.Buffer
+		e2e.WaitFor(e.t, url, func() error { return fetch(url, &text) })
+		return sumOf(text.String(), metric)
+	}
+	shown := func() float64 { return read(e.reviewsURL + "/metrics") }
+	e2e.WaitUntil(e.t, "some reviews", func() bool { return shown() >= 10 })
+	e.kill(e.pid("reviewers")) // new reviews could hide a loss
+	before, killed := shown(), e.pid("reviews")
+	if err := syscall.Kill(-killed, syscall.SIGKILL); err != nil {
+		e.t.Fatal(err)
+	}
+	e2e.WaitUntil(e.t, "the Python service to restart", func() bool { return e.pid("reviews") != killed })
+	if after := shown(); after < before {
+		e.t.Errorf("%s fell from %v to %v", metric, before, after)
+	}
+	e2e.WaitFor(e.t, "equal totals of "+metric, func() error {
+		if got, want := read(e.quipuURL+"/v1/tenants/default/metrics"), shown(); got != want {
+			return fmt.Errorf("got %v in Quipu, and %v in the service", got, want)
+		}
+		return nil
+	})
+}
+
 // example is a run of make example.
 type example struct {
 	t          *testing.T
 	cluster    *e2e.LocalCluster
 	quipuURL   string
+	reviewsURL string // of the Python service
 	prometheus string // its address
 	stdout     e2e.OutputBuffer
 	stop       func()
 }
 
 func startExample(t *testing.T) *example {
-	port, err := freeport.Block(17) // four each for HTTP, RESP, peers and the shop, and one for Prometheus
+	const ports = 18 // four each for HTTP, RESP, peers and the shop, and one each for the reviews and Prometheus
+	port, err := freeport.Block(ports)
 	if err != nil {
 		t.Fatal(err)
 	}
 	e := &example{
 		t: t, cluster: &e2e.LocalCluster{T: t, Dir: t.TempDir()},
-		quipuURL: fmt.Sprint("http://127.0.0.1:", port), prometheus: fmt.Sprint("127.0.0.1:", port+16),
+		quipuURL: fmt.Sprint("http://127.0.0.1:", port), reviewsURL: fmt.Sprint("http://127.0.0.1:", port+16),
+		prometheus: fmt.Sprint("127.0.0.1:", port+17),
 	}
 	cmd := exec.Command("make", strings.Fields(fmt.Sprintf(
 		"example STORE=raft DETECT=membership LB=haproxy COUNTERS=3 HTTP_PORT=%d RESP_PORT=%d "+
 			"PEER_PORT=%d WEB_PORT=%d PROMETHEUS_PORT=%d",
-		port, port+4, port+8, port+12, port+16))...)
+		port, port+4, port+8, port+12, port+17))...)
 	cmd.Dir = repo.Path(t, ".")
 	cmd.Stdout = io.MultiWriter(t.Output(), &e.stdout)
 	cmd.Stderr = t.Output()
@@ -113,7 +144,7 @@ func startExample(t *testing.T) *example {
 	e.stop = sync.OnceFunc(func() {
 		cmd.Process.Signal(syscall.SIGTERM)
 		cmd.Wait()
-		for p := port; p < port+17; p++ {
+		for p := port; p < port+ports; p++ {
 			if c, err := e2e.DialTCP(fmt.Sprint("127.0.0.1:", p)); err == nil {
 				c.Close()
 				t.Errorf("port %d (first port + %d) is still open after the example has stopped", p, p-port)
