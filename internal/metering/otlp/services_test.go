@@ -68,9 +68,10 @@ func (f *fixture) minutes() map[string]int64 {
 // TestMiddlewareNeedsItsVersion uses the names that the middleware exposes, which the receiver must translate.
 func TestMiddlewareNeedsItsVersion(t *testing.T) {
 	f := newFixture(t, defaults)
+	counters := []string{"flask_http_request_total", "django_http_responses_total_by_status_view_method_total"}
 	export := func(n uint64) {
 		p := testPoint{resource: attrs{"service.name": "web"}, attrs: attrs{"status": "500", "method": "GET"}, start: epoch}
-		for _, p.name = range []string{"flask_http_request_total", "django_http_responses_total_by_status_view_method_total"} {
+		for _, p.name = range counters {
 			f.export(Accepted, p.at(f.now(), float64(n)))
 		}
 		p.name, p.attrs, p.bounds = "django_http_requests_latency_seconds_by_view_method", attrs{"view": "pay"}, []float64{1}
