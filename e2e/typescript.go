@@ -14,7 +14,8 @@ import (
 func TypeScriptLibraryPath(t *testing.T) string {
 	t.Helper()
 	dir := CopyTypeScriptLibrary(t)
-	if out, err := exec.CommandContext(t.Context(), "npm", "run", "--prefix", dir, "prepare").CombinedOutput(); err != nil {
+	build := exec.CommandContext(t.Context(), "npm", "run", "--prefix", dir, "prepare")
+	if out, err := build.CombinedOutput(); err != nil {
 		t.Fatalf("npm run prepare: %v\n%s", err, out)
 	}
 	return filepath.Dir(dir)
