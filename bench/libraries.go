@@ -122,10 +122,15 @@ func externalLibrary(install func() string, command ...string) library {
 }
 
 func installPython() string {
+	return pipInstall("./clients/python[async,redis]", "clients/python/requirements-dev.txt")
+}
+
+// pipInstall installs a package with the versions that a file pins, and returns the variable that locates it.
+func pipInstall(name, pins string) string {
 	dir := h.TempDir()
 	h.Run("python3", "-m", "venv", dir)
 	h.Run(filepath.Join(dir, "bin", "pip"), "install", "--target", filepath.Join(dir, "packages"),
-		"--constraint", "clients/python/requirements-dev.txt", "./clients/python[async,redis]")
+		"--constraint", pins, name)
 	return "PYTHONPATH=" + filepath.Join(dir, "packages")
 }
 

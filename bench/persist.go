@@ -119,12 +119,18 @@ var requestsPattern = regexp.MustCompile(`(?m)^(?:requests_total|duration_second
 
 func (s *service) stopAndVerify(want int) {
 	h.Check(s.exporter.Close())
+	h.Check(compareRequests(s.cluster, s.tenant, want))
+}
+
+// compareRequests returns an error unless a tenant's counters and histograms add up to want.
+func compareRequests(c *h.Cluster, tenant string, want int) error {
 	got := 0
-	scrape := h.Must(s.cluster.Do(http.MethodGet, "/v1/tenants/"+s.tenant+"/metrics", nil))
+	scrape := h.Must(c.Do(http.MethodGet, "/v1/tenants/"+tenant+"/metrics", nil))
 	for _, match := range requestsPattern.FindAllSubmatch(scrape, -1) {
 		got += h.Must(strconv.Atoi(string(match[1])))
 	}
 	if got != want {
-		h.Fatalf("Quipu has %d requests, want %d", got, want)
+		return fmt.Errorf("got %d requests in Quipu, want %d", got, want)
 	}
+	return nil
 }

@@ -11,7 +11,7 @@ import (
 // A Dialog is a program that answers each line of input with one line of output.
 type Dialog struct {
 	cmd    *exec.Cmd
-	input  io.Writer
+	input  io.WriteCloser
 	output *bufio.Reader
 }
 
@@ -26,6 +26,17 @@ func StartDialog(variable string, args ...string) *Dialog {
 		_ = cmd.Wait()         // reports the kill
 	})
 	return d
+}
+
+// OwnCPUSeconds returns the CPU time of the program, without that of its children.
+func (d *Dialog) OwnCPUSeconds() float64 { return cpuClock(d.cmd.Process.Pid).Seconds() }
+
+// Stop ends the program's input, and waits for it to succeed.
+func (d *Dialog) Stop() {
+	Check(d.input.Close())
+	if err := d.cmd.Wait(); err != nil {
+		Fatalf("%s: %v", d.cmd, err)
+	}
 }
 
 // Ask sends a line, and returns the answer.
