@@ -90,8 +90,8 @@ func TestRunPassesSignals(t *testing.T) {
 	}
 }
 
-// TestRunPassesNoSecondInterrupt presses Ctrl-C, which the terminal sends to both processes. The wrapper is frozen until
-// the service has handled it, so that two signals could not merge.
+// TestRunPassesNoSecondInterrupt presses Ctrl-C, which the terminal sends to both processes. The wrapper is frozen
+// until the service has handled it, so that two signals could not merge.
 func TestRunPassesNoSecondInterrupt(t *testing.T) {
 	master, terminal := openTerminal(t)
 	cmd := wrapped(t, `trap "echo INT" INT; trap "echo USR1" USR1; trap exit TERM`+idle)
@@ -156,7 +156,8 @@ func TestRunStartsServiceWithoutDirectory(t *testing.T) {
 	var log strings.Builder
 	cmd.Stderr = &log
 	out, err := cmd.Output()
-	if err != nil || !strings.HasPrefix(string(out), "/dev/shm/quipu-") || !strings.Contains(log.String(), "not a directory") {
+	isLogged := strings.Contains(log.String(), "not a directory")
+	if err != nil || !strings.HasPrefix(string(out), "/dev/shm/quipu-") || !isLogged {
 		t.Fatalf("got %q, %v\n%s", out, err, &log)
 	}
 	defer os.RemoveAll(filepath.Dir(filepath.Dir(strings.TrimSpace(string(out)))))

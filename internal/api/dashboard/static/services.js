@@ -136,8 +136,7 @@ function emptyMessage(tenant, service, hasHistory) {
     ' a service with OpenTelemetry’s HTTP or gRPC instrumentation and these settings, and send it a request.' +
     ' It appears here after its next export.' +
     (secret.get() ? ' The token needs the write permission.' : '') +
-    ' For exact totals across replicas and restarts, follow docs/use/metrics.md.' +
-    ' For a Go service with Prometheus’s client_golang, follow docs/use/persist.md.';
+    ' For totals that also survive crashes, in Python, Node.js or Go, follow docs/use/metrics.md.';
   return {title, text, command: exporterSettings(tenant)};
 }
 
