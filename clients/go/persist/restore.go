@@ -76,11 +76,12 @@ func (e *Exporter) restore(ctx context.Context, exported []point, isScraped bool
 }
 
 func (e *Exporter) readAllTotals(ctx context.Context) (totals, error) {
+	labels := []string{stream.JobLabel + "=" + e.identity.Service, stream.InstanceLabel + "=" + e.identity.Node}
 	var text transport.Text
 	err := e.config.Client.Transport().Do(ctx, transport.Request{
 		Method:    http.MethodGet,
 		Path:      "/v1/tenants/" + strings.ReplaceAll(url.PathEscape(e.identity.Tenant), ".", "%2E") + "/metrics",
-		Query:     url.Values{"label": {stream.JobLabel + "=" + e.identity.Service, stream.InstanceLabel + "=" + e.identity.Node}},
+		Query:     url.Values{"label": labels},
 		MediaType: "text/plain",
 		OnFailure: stream.ReportPersisting(ctx, e.status, stream.RestoreFailure),
 	}, nil, &text)

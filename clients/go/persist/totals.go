@@ -65,7 +65,9 @@ var labelUnescaper = strings.NewReplacer(`\\`, `\`, `\"`, `"`)
 
 // add adds one of Quipu's counters to its total. It ignores a counter that no export can have caused.
 func (ts totals) add(metric string, labels []quipu.Label, value quipu.Decimal) {
-	labels = slices.DeleteFunc(labels, func(l quipu.Label) bool { return l.Name == stream.JobLabel || l.Name == stream.InstanceLabel })
+	labels = slices.DeleteFunc(labels, func(l quipu.Label) bool {
+		return l.Name == stream.JobLabel || l.Name == stream.InstanceLabel
+	})
 	whole := uint64(max(value.Floor(), 0))
 	if strings.HasSuffix(metric, "_total") {
 		ts.create(metric, labels).sum = value

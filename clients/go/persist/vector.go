@@ -237,8 +237,8 @@ func (v *vector) drain(vec *prometheus.MetricVec, m prometheus.Metric) prometheu
 	return labels
 }
 
-// labelsOf is the reverse of stream.TranslateLabels. ok is false if the vector cannot have such a series, because it has other
-// label names or other constant labels.
+// labelsOf is the reverse of stream.TranslateLabels. ok is false if the vector cannot have such a series, because it
+// has other label names or other constant labels.
 func (v *vector) labelsOf(stored []quipu.Label) (pairs []*dto.LabelPair, ok bool) {
 	blank := prometheus.MakeLabelPairs(v.desc, make([]string, len(v.labelNames)))
 	pairs = slices.Clone(blank)

@@ -46,7 +46,8 @@ func TestStoreRelease(t *testing.T) {
 		count := func(p *process) *process {
 			p.add(2).observe(0.25, 0.5).observe(4, 0.5)
 			p.addTo(stream.Counter, counterKey("paths_total", labels{"path": `/é"`}), 0.5)
-			return p.addTo(stream.Summary, key("size", "size_count", nil), 1).addTo(stream.Summary, key("size", "size_sum", nil), 8)
+			p.addTo(stream.Summary, key("size", "size_count", nil), 1)
+			return p.addTo(stream.Summary, key("size", "size_sum", nil), 8)
 		}
 		r := w.start()
 		count(r.spawn()).end()

@@ -206,8 +206,8 @@ func (w *workspace) repair() error {
 	return w.repairLive()
 }
 
-// repairLive recreates the live directory once it has been missing for a while. A start script may be about to create it
-// again, and would fail if it existed.
+// repairLive recreates the live directory once it has been missing for a while. A start script may be about to create
+// it again, and would fail if it existed.
 func (w *workspace) repairLive() error {
 	switch {
 	case exists(w.path(markerFile)):

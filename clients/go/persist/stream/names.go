@@ -17,7 +17,10 @@ import (
 )
 
 // The labels that hold Source.Service and Source.Node.
-const JobLabel, InstanceLabel = "job", "instance"
+const (
+	JobLabel      = "job"
+	InstanceLabel = "instance"
+)
 
 // TranslateName returns Quipu's name for a metric. For example, it appends "_total" to a counter's name.
 func TranslateName(name string, k Kind) (string, error) {
