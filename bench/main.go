@@ -27,7 +27,7 @@ var scenarios = []h.Scenario{
 	{Name: "scaling", Summary: "1 to 8 nodes on Cassandra (root)", Rounds: 3, Define: scaling},
 	{Name: "otlp", Summary: "OTLP, compared with the OpenTelemetry Collector", Rounds: 3, WarmUp: true, Define: otlp},
 	{Name: "persist", Summary: "package persist, compared with promauto", Rounds: 3, Define: persistence},
-	{Name: "run", Summary: "what quipu run costs Python and Node.js", Rounds: 3, TestOnly: true, Define: wrapper},
+	{Name: "run", Summary: "what quipu run costs Python and Node.js", Rounds: 3, Define: wrapper},
 	{
 		Name: featuresScenario, Summary: "CPU time of each feature at two sizes, compared with a peer", Rounds: 3,
 		Define: features, Summarize: summarizeFeatures,

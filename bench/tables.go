@@ -145,6 +145,23 @@ var tables = map[string]table{
 		columns: []string{"The service | service-%", "Quipu | quipu-%"},
 		rows:    []string{"10,000 counters | call=inc", "10,000 histograms | call=observe"},
 	},
+	"run": {
+		corner:  "CPU per call, µs",
+		columns: []string{"Alone | plain-us/op", "Under `quipu run` | wrapped-us/op", "Added | added-us/op"},
+		rows: []string{
+			"Python, `inc` | client=python call=inc",
+			"Python, `observe` | client=python call=observe",
+			"prom-client, `inc` | client=prom-client call=inc",
+			"prom-client, `observe` | client=prom-client call=observe",
+			"@prometheus-io/client, `inc` | client=prometheus-io call=inc",
+			"@prometheus-io/client, `observe` | client=prometheus-io call=observe",
+		},
+	},
+	"run/wrapper": {
+		corner:  "CPU, % of a core",
+		columns: []string{"Fresh | recycled=0", "After 10,000 workers | recycled=10000"},
+		rows:    []string{"1,000 counters | inc-%", "1,000 histograms | observe-%"},
+	},
 }
 
 var (
