@@ -60,7 +60,10 @@ var middlewares = []middleware{
 func onMiddlewares(t *testing.T, test func(t *testing.T, m middleware)) {
 	for _, m := range middlewares {
 		if m.inCI || e2e.LongTier {
-			t.Run(m.name, func(t *testing.T) { test(t, m) })
+			t.Run(m.name, func(t *testing.T) {
+				t.Parallel() // much of the time is spent waiting for restarts
+				test(t, m)
+			})
 		}
 	}
 }
