@@ -29,10 +29,11 @@ require (
 	github.com/klauspost/compress v1.21.1
 	github.com/lib/pq v1.12.3
 	github.com/prometheus/client_golang v1.25.0
+	github.com/prometheus/client_model v0.6.3
 	github.com/prometheus/common v0.75.0
 	github.com/prometheus/otlptranslator v1.0.0
-	github.com/quipudb/quipu/clients/go v0.0.0-20270108014353-8a12833e585d
-	github.com/quipudb/quipu/clients/go/persist v0.0.0-20270108014353-8a12833e585d
+	github.com/quipudb/quipu/clients/go v0.0.0-20270109022930-43da05d6e66c
+	github.com/quipudb/quipu/clients/go/persist v0.0.0-20270109022930-43da05d6e66c
 	github.com/redis/go-redis/v9 v9.24.1
 	github.com/shirou/gopsutil/v4 v4.26.12
 	github.com/tidwall/btree v1.8.2
@@ -134,7 +135,6 @@ require (
 	github.com/planetscale/vtprotobuf v0.6.1-0.20240319094008-0393e58bdf10 // indirect
 	github.com/pmezard/go-difflib v1.0.1-0.20181226105442-5d4384ee4fb2 // indirect
 	github.com/power-devops/perfstat v0.0.0-20260916203055-22a1a467d9f0 // indirect
-	github.com/prometheus/client_model v0.6.3 // indirect
 	github.com/prometheus/procfs v0.22.0 // indirect
 	github.com/rivo/uniseg v0.4.7 // indirect
 	github.com/rogpeppe/go-internal v1.16.0 // indirect

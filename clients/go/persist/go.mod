@@ -6,7 +6,7 @@ require (
 	github.com/prometheus/client_golang v1.25.0
 	github.com/prometheus/client_model v0.6.3
 	github.com/prometheus/otlptranslator v1.0.0
-	github.com/quipudb/quipu/clients/go v0.0.0-20270108014353-8a12833e585d
+	github.com/quipudb/quipu/clients/go v0.0.0-20270109022930-43da05d6e66c
 	go.opentelemetry.io/proto/slim/otlp v1.12.0
 	google.golang.org/protobuf v1.36.12
 )
