@@ -5,6 +5,7 @@ import (
 	"io"
 	"os"
 	"os/exec"
+	"os/signal"
 	"path/filepath"
 	"strings"
 	"syscall"
@@ -45,8 +46,8 @@ func startWrapped(t *testing.T, cmd *exec.Cmd) (expect func(string)) {
 	}
 }
 
-// idle ends a script that waits for signals.
-const idle = "; echo ready; while :; do sleep 0.01; done"
+// idle ends a script that waits for signals. It gives up after a few minutes, in case its test has failed.
+const idle = "; echo ready; for _ in $(seq 20000); do sleep 0.01; done"
 
 func TestRunPassesExitCode(t *testing.T) {
 	for script, want := range map[string]int{"true": 0, "exit 3": 3, "exit 255": 255, "kill -9 $$": 137} {
@@ -76,6 +77,11 @@ func TestRunPassesArgumentsAndEnvironment(t *testing.T) {
 }
 
 func TestRunPassesSignals(t *testing.T) {
+	// If the tests run under nohup, a child inherits that it ignores SIGHUP, unless this process handles the signal.
+	hangups := make(chan os.Signal, 1)
+	signal.Notify(hangups, unix.SIGHUP)
+	defer signal.Stop(hangups)
+
 	cmd := wrapped(t, `for s; do trap "echo $s" $s; done; trap "exit 9" ALRM`+idle,
 		"HUP", "INT", "QUIT", "TERM", "USR1", "USR2", "TTIN", "TTOU", "WINCH")
 	expect := startWrapped(t, cmd)
@@ -87,6 +93,14 @@ func TestRunPassesSignals(t *testing.T) {
 	cmd.Process.Signal(unix.SIGALRM)
 	if cmd.Wait(); cmd.ProcessState.ExitCode() != 9 {
 		t.Errorf("got %v, want the service's exit code", cmd.ProcessState)
+	}
+}
+
+func TestRunKeepsIgnoringHangups(t *testing.T) {
+	cmd := wrapped(t, `kill -HUP $$ $PPID; echo alive`)
+	cmd.Path, cmd.Args = "/bin/sh", append([]string{"sh", "-c", `trap "" HUP; exec "$@"`, "sh"}, cmd.Args...)
+	if out, err := cmd.CombinedOutput(); err != nil || string(out) != "alive\n" {
+		t.Errorf("got %q, %v", out, err)
 	}
 }
 
