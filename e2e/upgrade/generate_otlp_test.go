@@ -397,12 +397,13 @@ func (g *generator) otlpStreams() {
 			exportAll(senders, g.now.Add(ahead))
 		}
 	}
+
+	g.beginTimed()
+	// A scrape is not retriable in this sense: once the upgrade is finished, its retry stores the target's first census.
 	g.tenant = groups[0][0].tenant // whose horizon advances below
 	for n := 1; n <= 3; n++ {
 		g.export(scrapeMessage(g.now.Add(time.Duration(n)), n))
 	}
-
-	g.beginTimed()
 	for _, minutes := range []time.Duration{1, 5, 6, 60, 90, 150, 1, 300, 24 * 60, 40 * 24 * 60} {
 		g.advance(minutes * time.Minute)
 		for _, senders := range [][]*otlpSender{groups[0], groups[len(groups)-1]} {
