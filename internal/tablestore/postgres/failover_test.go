@@ -5,6 +5,7 @@ package postgres_test
 import (
 	"context"
 	"errors"
+	"fmt"
 	"sync"
 	"testing"
 	"time"
@@ -91,6 +92,34 @@ func TestRetriesLeaveNoBackends(t *testing.T) {
 	poll.Until(t, "the abandoned backends to end", func() bool {
 		return s.Exec(t, 1, "select from pg_stat_activity where application_name = 'quipu'") <= postgres.MaxConns &&
 			s.Exec(t, 1, "select"+waitingForStandby) == 0
+	})
+}
+
+// TestLostCancellation gives up on a statement that ignores the first request to cancel it, as a backend does that has
+// not begun the statement yet. Its commit then waits for the standby.
+func TestLostCancellation(t *testing.T) {
+	s := postgrestest.Start(t, 2)
+	cfg := s.Config()
+	db := postgrestest.Open(t, cfg, table.Layout{Shards: 1})
+	// The server signals both the backend and its process group, so one request can interrupt it twice.
+	s.Exec(t, 1, `create function ignore_cancel() returns trigger language plpgsql as $$ begin
+		begin perform pg_sleep(600); exception when query_canceled then null; end;
+		begin perform pg_sleep(0.1); exception when query_canceled then null; end;
+		return null;
+	end $$`)
+	s.Exec(t, 1, "create trigger ignore_cancel after insert on "+cfg.Schema+".blobs execute function ignore_cancel()")
+	s.Crash(t, 2)
+	ctx, cancel := context.WithCancel(t.Context())
+	var caller sync.WaitGroup
+	caller.Go(func() { db.PutBlob(ctx, table.BlobID{}, []byte("blob")) })
+	conn, pid := s.Connect(t, 1), 0
+	poll.UntilNoError(t, "the statement to begin", func() error {
+		return conn.QueryRow(t.Context(), "select pid from pg_stat_activity where wait_event = 'PgSleep'").Scan(&pid)
+	})
+	cancel()
+	caller.Wait()
+	poll.Until(t, "the abandoned backend to end", func() bool {
+		return s.Exec(t, 1, fmt.Sprint("select from pg_stat_activity where pid = ", pid)) == 0
 	})
 }
 

@@ -151,6 +151,9 @@ func queuePrelude(batch *pgx.Batch, timeout time.Duration, onStrictIsolation fun
 // cleanupWait is how long the driver waits for the server to end an abandoned connection.
 const cleanupWait = time.Second
 
+// cancelAgainAfter is the first pause between requests to cancel an abandoned statement.
+const cancelAgainAfter = 250 * time.Millisecond
+
 // release returns conn to its pool.
 //
 // When a statement is abandoned, pgx asks the server to cancel it. The connection counts against the pool until then,
@@ -161,12 +164,31 @@ func release(conn *pgxpool.Conn) {
 		return
 	}
 	go func() {
+		pgConn := conn.Conn().PgConn()
+		go keepCanceling(pgConn)
 		select {
-		case <-conn.Conn().PgConn().CleanupDone():
+		case <-pgConn.CleanupDone():
 		case <-time.After(cleanupWait):
 		}
 		conn.Hijack()
 	}()
+}
+
+// keepCanceling asks the server to cancel an abandoned statement until its backend has ended, or pgx has given up.
+//
+// A busy backend ignores a request that arrives before it has begun the statement. If the standby is down, it would
+// then wait at the commit until the standby returns, and use up one of max_connections.
+func keepCanceling(conn *pgconn.PgConn) {
+	for pause := cancelAgainAfter; ; pause *= 2 {
+		select {
+		case <-conn.CleanupDone():
+			return
+		case <-time.After(pause):
+		}
+		ctx, cancel := context.WithTimeout(context.Background(), cleanupWait)
+		_ = conn.CancelRequest(ctx) // the server may be unreachable
+		cancel()
+	}
 }
 
 // closePools closes the pools, without waiting long for an unreachable server.
