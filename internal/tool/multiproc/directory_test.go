@@ -75,7 +75,8 @@ func TestChangedService(t *testing.T) {
 				pass(keepAbandoned + 2*time.Minute)
 				states, _ := filepath.Glob(w.dir + "/*-1")
 				wantStates := map[string]int{"wrapper": 1, "sidecar": 0}[name]
-				if len(states) != wantStates || len(r.workspace.Load().progress.Accounts) != 1 {
+				accounts := r.inspect(func(ws *workspace) int { return len(ws.progress.Accounts) })
+				if len(states) != wantStates || accounts != 1 {
 					t.Errorf("the old service's state remains: %q", states)
 				}
 				w.check("c_total{@} 3\nc_total{job=\"mail\"} 10")

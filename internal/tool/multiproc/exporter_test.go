@@ -144,16 +144,16 @@ func TestRecycledWorkers(t *testing.T) {
 		}
 		pass(2 * interval)
 		w.check(fmt.Sprint("c_total{@} ", workers+1))
-		ws := r.workspace.Load()
-		if due := len(ws.dueFiles(false)); due > idleFilesPerRound+1 || len(ws.account().Series) != 1 {
-			t.Errorf("a round reads %d files, and there are %d series", due, len(ws.account().Series))
+		due := r.inspect(func(ws *workspace) int { return len(ws.dueFiles(false)) })
+		if series := r.inspect(countSeries); due > idleFilesPerRound+1 || series != 1 {
+			t.Errorf("a round reads %d files, and there are %d series", due, series)
 		}
 
 		w.spawnIn(r.LiveDir(), own.pid).add(10) // a visible process is noticed at once
 		pass(interval)
 		w.check(fmt.Sprint("c_total{@} ", workers+11))
-		if len(ws.progress.Positions) != 1 {
-			t.Errorf("the progress has the positions of %d files", len(ws.progress.Positions))
+		if n := r.inspect(func(ws *workspace) int { return len(ws.progress.Positions) }); n != 1 {
+			t.Errorf("the progress has the positions of %d files", n)
 		}
 		w.spawnIn(r.LiveDir(), last.pid).add(100).end() // any other in turn
 		pass(4 * interval)
@@ -176,7 +176,7 @@ func TestUnusedSeriesAreForgotten(t *testing.T) {
 		r.spawn().observe(1)
 		r.spawn().add(2).end()
 		pass(keepUnused + 3*time.Minute)
-		if n := len(r.workspace.Load().account().Series); n != 1 {
+		if n := r.inspect(countSeries); n != 1 {
 			t.Errorf("there are %d series", n)
 		}
 		r.spawn().add(3)

@@ -197,6 +197,16 @@ func (r *run) logged() string {
 // path returns a path in the run's workspace.
 func (r *run) path(name string) string { return filepath.Join(r.Exporter.dir, name) }
 
+// inspect returns a number about the run's workspace. The exporter must be waiting.
+func (r *run) inspect(f func(*workspace) int) int {
+	ws := r.workspace.Load()
+	ws.mu.Lock()
+	defer ws.mu.Unlock()
+	return f(ws)
+}
+
+func countSeries(ws *workspace) int { return len(ws.account().Series) }
+
 // kill has the effect of SIGKILL: the exporter sends nothing more, and leaves its progress as it is now.
 func (r *run) kill() {
 	if r.dead.Swap(true) {
