@@ -15,9 +15,11 @@ import (
 type account struct {
 	stream.Source
 	Series []*series
+	// LastStart is the highest start time of any series so far. Each gets a higher one, whatever the clock does. If a
+	// series returned with the start time of its forgotten stream, Quipu would take its new counts for old ones.
+	LastStart int64
 
 	byKey     map[string]*series // by seriesKey
-	created   int                // how many series this process has created
 	refreshed time.Time          // when Quipu last accepted all series
 	mustSave  bool               // an offered value has changed since the last save
 }
@@ -73,10 +75,9 @@ func (a *account) find(s *sample, bounds []float64, since time.Time) (*series, e
 	if len(a.Series) >= stream.MaxSeries {
 		return nil, fmt.Errorf("%s exceeds the limit of %d series: use fewer label values", s.metric, stream.MaxSeries)
 	}
-	a.created++
 	created := &series{Description: s.Description, account: a}
-	// Each series gets its own start time, so that two with the same labels are different streams.
-	created.Bounds, created.Start = bounds, since.UnixNano()-int64(a.created)
+	a.LastStart = max(since.UnixNano()-stream.MaxSeries, a.LastStart+1) // leaves room for the other series
+	created.Bounds, created.Start = bounds, a.LastStart
 	created.Counts, created.Offered.Counts = make([]uint64, len(bounds)+1), make([]uint64, len(bounds)+1)
 	a.Series, a.byKey[key] = append(a.Series, created), created
 	return created, nil

@@ -185,6 +185,19 @@ func TestUnusedSeriesAreForgotten(t *testing.T) {
 	})
 }
 
+// TestReturningSeriesIsNewStream has the same time of the last poll before both creations of a series.
+func TestReturningSeriesIsNewStream(t *testing.T) {
+	inWorld(t, func(w *world) {
+		r := w.start()
+		p := r.spawn().add(5)
+		r.stop()
+		pass(2 * keepUnrefreshed)
+		p.add(2)
+		w.start()
+		w.check("c_total{@} 7")
+	})
+}
+
 // TestServiceLooksAliveOnlyWhileItRuns also checks that counts after a pause are in their minute.
 func TestServiceLooksAliveOnlyWhileItRuns(t *testing.T) {
 	inWorld(t, func(w *world) {
