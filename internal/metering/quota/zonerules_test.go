@@ -50,6 +50,36 @@ func TestLaterEnd(t *testing.T) {
 	}
 }
 
+// TestPreviousPeriodUnderOtherRules reads a period until it is forgotten, while other rules move the end of the next
+// one. The period must never look unused.
+func TestPreviousPeriodUnderOtherRules(t *testing.T) {
+	for _, step := range []metering.Step{metering.Hour, metering.Day, metering.Week} {
+		for _, shift := range []time.Duration{-limit.ZoneShift, -time.Hour, -15 * time.Minute, 45 * time.Minute} {
+			for _, isUsedAgain := range []bool{false, true} {
+				f, q := newFixture(t, "UTC", "2026-12-15T12:30:00Z"), per(step, "a", "100").by("70")
+				at := f.now()
+				f.restartWithOffset(-5 * time.Hour)
+				used, _ := f.tryConsume(q)
+				_, nextEnd := q.periodAt(used.ResetAt, used.ResetAt.Location())
+				f.restartWithOffset(-5*time.Hour + shift)
+				f.advance(nextEnd.Sub(at) - time.Minute)
+				if isUsedAgain {
+					f.tryConsume(q.by("1"))
+				}
+				for isForgotten := false; !isForgotten; f.advance(5 * time.Minute) {
+					got, err := f.CheckAt(t.Context(), "t", q, at)
+					listed, _, listErr := f.List(t.Context(), store.ListRequest{Tenant: "t", Limit: 1}, Filter{Step: step, At: at})
+					isForgotten = errors.Is(err, quipu.ErrInvalid)
+					if !isForgotten && got.Used != used.Used || listErr == nil && len(listed) != 1 {
+						t.Fatalf("%v, shifted by %v, at %v: got %s, %v and the listing %v, %v; want 70 or an error",
+							step, shift, f.now(), describePeriod(got), err, listed, listErr)
+					}
+				}
+			}
+		}
+	}
+}
+
 // checkChangeOfRules lets nodes with different databases serve a quota in turn, mostly around the ends of its periods.
 // Each period of the calendar must grant its limit once, show its own dates, and be the one that these dates select.
 func checkChangeOfRules(t *testing.T, seed uint64) {
