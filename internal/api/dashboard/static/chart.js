@@ -41,6 +41,7 @@ export class Chart {
    *   xSteps            the allowed distances between ticks
    *   series            [{label, color, values}], with a number or null for each x
    *   bars              true for stacked bars, false for lines
+   *   partialLast       true if the series' last values are still growing, so that they are drawn paler
    *   formatX, formatY  return the label of a tick
    *   describe(i)       returns the tooltip for x[i] as {title, values}, with one text per series
    */
@@ -82,8 +83,20 @@ export class Chart {
         },
       ],
       series: [{}, ...series.map(s => seriesOptions(s.color, bars)).toReversed()],
-      hooks: {setCursor: [plot => this.#showTooltip(plot)]},
+      hooks: {setCursor: [plot => this.#showTooltip(plot)], draw: [plot => this.#fadePartial(plot)]},
     };
+  }
+
+  /** Paints over the last column. Translucent bars would not do, because those of a stack overlap. */
+  #fadePartial(plot) {
+    const {partialLast, x, series} = this.#data, {ctx, bbox} = plot;
+    const last = series[0]?.values.length - 1;
+    if (!partialLast || !(last >= 0)) return;
+    const left = last ? plot.valToPos((x[last - 1] + x[last]) / 2, 'x', true) : bbox.left;
+    ctx.save();
+    Object.assign(ctx, {globalCompositeOperation: 'source-atop', globalAlpha: 0.55, fillStyle: cssColor('surface')});
+    ctx.fillRect(left, 0, ctx.canvas.width, bbox.top + bbox.height);
+    ctx.restore();
   }
 
   #showTooltip({cursor, over}) {
