@@ -20,9 +20,13 @@ import (
 const invalidAt = "invalid at"
 
 // listAt returns all periods of a step that contain at, which it reads in small pages.
-func (f *fixture) listAt(step metering.Step, at time.Time) (all []Status, err error) {
+func (f *fixture) listAt(step metering.Step, at time.Time) ([]Status, error) {
+	return f.listAll(Filter{Step: step, At: at})
+}
+
+func (f *fixture) listAll(filter Filter) (all []Status, err error) {
 	for req := (store.ListRequest{Tenant: "t", Limit: 2}); ; {
-		quotas, next, err := f.List(f.t.Context(), req, Filter{Step: step, At: at})
+		quotas, next, err := f.List(f.t.Context(), req, filter)
 		if err != nil {
 			return nil, err
 		}
@@ -217,6 +221,27 @@ func (m *calendarModel) checkReads(q Quota) {
 	}
 }
 
+// checkStartedIn checks that a listing has exactly the periods that started in an earlier month.
+func (m *calendarModel) checkStartedIn(step metering.Step, now time.Time, monthsAgo int) {
+	month := time.Date(now.Year(), now.Month()-time.Month(monthsAgo), 1, 0, 0, 0, 0, now.Location())
+	listed, err := m.listAll(Filter{Step: step, StartedIn: month})
+	if !m.isAnswered(err, month, m.isInHistory(Quota{Step: step}, month.Add(-limit.ZoneShift))) {
+		return
+	}
+	var got, want []string
+	for _, s := range listed {
+		got = append(got, describePeriod(s))
+	}
+	for _, p := range m.periods {
+		if p.Period.Year() == month.Year() && p.Period.Month() == month.Month() {
+			want = append(want, describePeriod(p.Status))
+		}
+	}
+	if slices.Sort(want); !slices.Equal(got, want) {
+		m.t.Errorf("at %v: started in %v: got %q, want %q", now, month, got, want)
+	}
+}
+
 func (m *calendarModel) between(least, most time.Duration) time.Duration {
 	return (least + time.Duration(m.rng.Int64N(int64(most-least)))).Truncate(time.Second)
 }
@@ -290,6 +315,10 @@ func checkCalendar(t *testing.T, seed uint64) {
 		}
 		m.latest = later(m.latest, m.now())
 		m.checkReads(*q)
+		if step >= metering.Month && !setsClockBack {
+			m.checkStartedIn(step, m.now().In(loc), i%4)
+			m.checkStartedIn(step, m.now().In(loc), i%28)
+		}
 	}
 	if t.Failed() {
 		t.Log("seed", seed, zone, step)

@@ -67,7 +67,7 @@ func (s *Service) scan(ctx context.Context, req store.ListRequest, f *Filter) (*
 			page.quotas = append(page.quotas, listedQuota{page: page, key: key, quota: q, latest: entry})
 		}
 	}
-	archived, err := s.scanWindows(ctx, req, f, page)
+	archived, err := s.scanWindows(ctx, req, f.windowPrefixes(c), page)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -85,14 +85,25 @@ func (s *Service) scan(ctx context.Context, req store.ListRequest, f *Filter) (*
 	return c, page, nil
 }
 
-// scanWindows reads the history for f.At into the page, and returns its keys. The shortest scan ends the page.
-func (s *Service) scanWindows(
-	ctx context.Context, req store.ListRequest, f *Filter, page *scannedPage,
-) (keys map[string]bool, err error) {
-	if f.At.IsZero() {
-		return nil, nil
+// windowPrefixes returns the prefixes of the history that can have the periods that f selects.
+func (f *Filter) windowPrefixes(c *calendar) []string {
+	prefixes := func(at int64) []string { return quotarules.HistoryPrefixes(Quota{Step: f.Step}.key(), at) }
+	switch {
+	case !f.StartedIn.IsZero():
+		first, last := c.startsIn(f.StartedIn)
+		return slices.Compact(slices.Sorted(slices.Values(append(prefixes(first), prefixes(last)...))))
+	case !f.At.IsZero():
+		return prefixes(f.At.Unix())
 	}
-	page.windowPrefixes = quotarules.HistoryPrefixes(Quota{Step: f.Step}.key(), f.At.Unix())
+	return nil
+}
+
+// scanWindows reads the history under the prefixes into the page, and returns its keys. The shortest scan ends the
+// page.
+func (s *Service) scanWindows(
+	ctx context.Context, req store.ListRequest, prefixes []string, page *scannedPage,
+) (keys map[string]bool, err error) {
+	page.windowPrefixes = prefixes
 	page.windows, keys = make(map[string]string), make(map[string]bool)
 	for _, prefix := range page.windowPrefixes {
 		window := req
