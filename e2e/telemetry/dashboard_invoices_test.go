@@ -28,7 +28,7 @@ func TestDashboardInvoices(t *testing.T) {
 	s.Env = []string{"QUIPU_DEADLINE=2m", "QUIPU_DAILY_RETENTION=4800h"}
 	s.StartWithTestClock(time.Date(2026, 3, 31, 12, 0, 0, 0, time.UTC))
 	mustSend(s, http.MethodPut, "/v1/tenants/shop/time-zone", jsonObject{"timeZone": "Europe/Berlin"})
-	p := &usagePage{tab: openTab(t, "http://"+s.HTTPAddr, "#usage", "status of 400"), node: s}
+	p := &usagePage{tab: openTab(t, "http://"+s.HTTPAddr, "#usage", "status of 400|"+readback), node: s}
 	// The page refreshes without its pause, and a request waits while its URL matches window.held.
 	p.run(`(() => {
 		const {fetch, setTimeout} = window;
@@ -52,12 +52,14 @@ func TestDashboardInvoices(t *testing.T) {
 
 	p.checkDaylightSavingTime()
 	p.checkRollover()
+	p.checkPartialBar()
 	p.checkRangeAcrossSteps()
 	p.checkImpossibleDate()
 	p.checkRankingAge()
 	p.checkClosing()
 	p.checkSubjects()
 	p.checkDownloads()
+	p.checkDownloadInOtherView()
 	p.checkLongIDs()
 	p.checkExpiry()
 }
@@ -105,12 +107,36 @@ func (p *usagePage) checkRollover() {
 	p.open("range=this-month")
 	p.waitForReport("Sum per day · 2026-03-01 to 2026-03-31", "11,300")
 	p.wait(`rows('#subjects')[0]`, `["ann","6,000"]`)
+	permalink := p.run(`$('#usage-permalink').hash`)
 	p.advanceClock("2026-03-31T22:00:00Z") // it is still March in UTC and in the browser
 	p.send("joe", "2026-04-01T00:00:00+02:00", 10)
 	p.waitForReport("Sum per day · 2026-04-01 to 2026-04-30", "10")
 	p.wait(`rows('#subjects')`, `[["joe","10"]]`)
 	p.choose("#range", "last-month")
 	p.waitForReport("Sum per day · 2026-03-01 to 2026-03-31", "11,300")
+
+	p.run("location.hash = " + toJSON(permalink))
+	p.wait(`[$('#range').value, text('#usage-at').replace(/:\S+/, ''), text('#report-read').slice(0, 21)]`,
+		`["this-month","2026-03-31 14 (Europe/Berlin)","Read at 2026-04-01 00"]`)
+	p.waitForReport("Sum per day · 2026-03-01 to 2026-03-31", "11,300")
+	p.checkLayouts("permalink")
+	p.click("#usage-present")
+	p.waitForReport("Sum per day · 2026-04-01 to 2026-04-30", "10")
+	p.wait(`text('#usage-time')`, "")
+}
+
+// checkPartialBar checks that only a period that has not ended is marked, also if empty periods follow it.
+func (p *usagePage) checkPartialBar() {
+	const lastBarIsPale = `(canvas => {
+		const {data} = canvas.getContext('2d').getImageData(0, 0, canvas.width, canvas.height);
+		const lastBlue = data.findLastIndex((red, i) => i % 4 === 0 && data[i + 3] === 255 && data[i + 2] - red > 60);
+		return data[lastBlue] > 120;
+	})($('#usage-chart canvas'))`
+	p.open("range=this-month")
+	p.wait(`[rows('#periods'), `+lastBarIsPale+`]`, `[[["2026-04-01 so far","10"]],true]`)
+	p.checkLayouts("partial")
+	p.open("range=custom&from=2026-03-30&through=2026-03-31&step=month")
+	p.wait(`[rows('#periods'), `+lastBarIsPale+`]`, `[[["2026-03 (days 30–31)","4,034"]],false]`)
 }
 
 func (p *usagePage) checkRangeAcrossSteps() {
@@ -126,7 +152,7 @@ func (p *usagePage) checkRangeAcrossSteps() {
 			p.waitForReport(step[1]+" · "+r.dates, r.total)
 		}
 	}
-	p.wait(`rows('#periods')`, `[["2026-04 (day 1)","10"],["2026-03 (days 26–31)","10,034"]]`)
+	p.wait(`rows('#periods')`, `[["2026-04 (day 1) so far","10"],["2026-03 (days 26–31)","10,034"]]`)
 	p.wait(`text('#ranking-note')`, "Of the total, 34 has no subject, or an erased one.")
 
 	p.open("range=custom&from=2026-03-29&through=2026-03-01")
@@ -188,7 +214,7 @@ func (p *usagePage) checkSubjects() {
 	p.checkLayouts("by-subject")
 	p.click("#subjects a")
 	p.wait(`[text('#report-name'), text('#summary'), all('#subject-quotas')[0]?.hash]`,
-		`["tokens of ann","6,000","#quotas?tenant=shop&contains=ann"]`)
+		`["tokens of ann","6,000","#quotas?tenant=shop&contains=ann&month=2026-03"]`)
 	p.wait(`text('#subject-quotas')`, `Quotas with "ann" in their name`) // joanna's match too
 
 	for subject, extra := range map[string]string{"Ann": "", "ann ": " It starts or ends with a space."} {
@@ -236,17 +262,33 @@ func (p *usagePage) checkDownloads() {
 	p.wait(`text('#download-status')`, "")
 }
 
+func (p *usagePage) checkDownloadInOtherView() {
+	p.open("range=last-month&step=total")
+	p.waitForReport("Sum · 2026-03-01 to 2026-03-31", "11,300")
+	p.run(`(window.held = /limit=10000/, window.waiting = false)`)
+	p.click("#download")
+	p.wait(`window.waiting`, "true")
+	p.click("nav [data-view=quotas]")
+	p.wait(`[text('h1'), text('#download-status')]`, `["Quotas","Downloading tokens…"]`)
+	p.checkLayouts("download")
+	p.run(`$('h1').onclick = () => window.held = null`)
+	checkDownload(p.tab, "h1", "shop_tokens_each-subject_2026-03-01_to_2026-03-31_whole-range.csv", 16, ",ann,6000\n")
+	p.wait(`text('#download-status').startsWith('Saved')`, "true")
+	p.open("range=this-month&step=month")
+}
+
 func (p *usagePage) checkLongIDs() {
-	p.send(fmt.Sprintf("org_%0190d", 7), "2026-04-01T00:00:00+02:00", 123_456_789_012)
-	p.wait(`rows('#subjects')[0]?.[1]`, "123,456,789,012")
+	p.send(fmt.Sprintf("org_%0190d", 7), "2026-04-01T00:00:00+02:00", 1_234_567_890_123_456)
+	p.wait(`rows('#subjects')[0]?.[1]`, "1,234,567,890,123,456")
 	for _, width := range []int64{390, 960, 1280} {
 		p.emulate(width, 800, "light")
-		p.wait(`all('#subjects td, #summary').every(cell => {
+		p.wait(`all('#subjects td, #periods td, #summary').every(cell => {
 			const range = new Range();
 			range.selectNodeContents(cell);
 			return range.getClientRects().length === 1 && range.getBoundingClientRect().right <= innerWidth;
 		})`, "true")
 	}
+	p.checkLayouts("long")
 }
 
 func (p *usagePage) checkExpiry() {

@@ -21,6 +21,7 @@ func testDashboardQuotas(t *testing.T) {
 	checkQuotaShares(s, b)
 	checkQuotaSearch(s, b)
 	checkQuotaMonths(s, b)
+	checkQuotaBillingDate(s, b)
 }
 
 func monthlyQuota(name string, limit int) []jsonObject {
@@ -128,6 +129,13 @@ func checkQuotaSearch(s *e2e.Server, b *tab) {
 	b.wait(`text('#page-summary')`, "50 quotas on this page")
 	b.click("#next")
 	b.wait(`rows('#quotas')[0]?.[0]`, "calls/1944")
+
+	// By name, these two follow all other matches.
+	mustPost(s, "/v1/tenants/large/consume", jsonObject{"quotas": monthlyQuota("video-calls/19", 9)})
+	mustPost(s, "/v1/tenants/large/consume", jsonObject{"quotas": monthlyQuota("video/calls/19", 9)})
+	b.run(`location.hash = '#quotas?tenant=large&contains=calls/19'`)
+	b.wait(`rows('#quotas').slice(0, 4).map(row => row[0])`, `["calls/19","video/calls/19","video-calls/19","calls/190"]`)
+	b.wait(`text('#quota-read').slice(0, 21)`, "Read at 2030-03-15 12")
 }
 
 func checkQuotaMonths(s *e2e.Server, b *tab) {
@@ -152,7 +160,7 @@ func checkQuotaMonths(s *e2e.Server, b *tab) {
 	b.checkLayouts("quota-month")
 
 	// Zoe's period began in February, and she has left since.
-	advance("2032-04-15T00:00:00Z")
+	advance("2032-04-05T00:00:00Z")
 	b.run(`location.hash = '#quotas?tenant=shop&month=2030-02'`)
 	b.wait(`rows('#quotas')`, `[["zoe/allowance","month","100","0","100","100%","2030-02-20 to 2030-03-19 · final"]]`)
 
@@ -165,4 +173,27 @@ func checkQuotaMonths(s *e2e.Server, b *tab) {
 		b.run(`location.hash = '#quotas?tenant=shop&month=` + month + `'`)
 		b.wait(`[location.hash, text('#quota-periods')]`, `["#quotas?tenant=shop","Current periods · Europe/Berlin"]`)
 	}
+}
+
+// checkQuotaBillingDate moves a billing date from the 5th to the 20th, so that two periods begin in June.
+func checkQuotaBillingDate(s *e2e.Server, b *tab) {
+	for _, use := range []struct {
+		date, startDate string
+		amount          int64
+	}{{"2032-05-16", "2032-01-05", 1}, {"2032-06-10", "2032-01-20", 1e15}, {"2032-07-10", "2032-01-20", 0}} {
+		mustPost(s, "/v1/clock/advance", jsonObject{"to": use.date + "T00:00:00Z"})
+		mustPost(s, "/v1/tenants/shop/consume", jsonObject{"amount": use.amount, "quotas": []jsonObject{
+			{"name": "overage/fay", "step": "month", "limit": int64(9e18), "startDate": use.startDate},
+		}})
+	}
+	b.run(`location.hash = '#quotas?tenant=shop&month=2032-06'`)
+	b.wait(`rows('#quotas').map(row => [row[2], row[6]])`, toJSON([][]string{
+		{"1,000,000,000,000,000", "2032-06-05 to 2032-06-19 · final"}, {"0", "2032-06-20 to 2032-07-19 · may change"},
+	}))
+	for _, width := range []int64{320, 390, 820, 1280} {
+		b.emulate(width, 800, "light")
+		b.wait(`[innerWidth, all('#listing, #quotas td').filter(e => e.scrollWidth > e.clientWidth).length]`,
+			fmt.Sprintf("[%d,0]", width))
+	}
+	b.checkLayouts("quota-periods")
 }

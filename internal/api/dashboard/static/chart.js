@@ -39,7 +39,7 @@ export class Chart {
    *   description       the text for screen readers
    *   x, xRange         the ascending x values, and the [min, max] of the axis
    *   xSteps            the allowed distances between ticks
-   *   series            [{label, color, values}], with a number or null for each x
+   *   series            [{label, color, values}], with a number or null for each x; values can end early
    *   bars              true for stacked bars, false for lines
    *   partialLast       true if the series' last values are still growing, so that they are drawn paler
    *   formatX, formatY  return the label of a tick
@@ -48,7 +48,7 @@ export class Chart {
   draw(data) {
     this.#data = data;
     this.#container.ariaLabel = data.description;
-    const values = data.series.map(s => s.values);
+    const values = data.series.map(s => data.x.map((_, i) => s.values[i] ?? null));
     // All bars start at zero, so the longest bars are drawn first.
     const columns = [data.x, ...(data.bars ? stack(values) : values).toReversed()];
     const layout = JSON.stringify([data.bars, data.series.map(s => s.color)]);

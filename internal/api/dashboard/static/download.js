@@ -3,7 +3,7 @@
 
 import {APIError, get} from './api.js';
 import {csvFileName, csvHeader, csvLines} from './csv.js';
-import {$, element, setText} from './dom.js';
+import {$, element} from './dom.js';
 import {formatInteger, plural, printable} from './format.js';
 import {ExpiredError, loadReport} from './history.js';
 import {addRows, remainderRows} from './remainder.js';
@@ -14,19 +14,35 @@ import {addRows, remainderRows} from './remainder.js';
 const PAGE_ROWS = 10_000;
 const MAX_ROWS = 1_000_000; // about what a spreadsheet can open
 
-/** A download makes its own queries. It can start before the report is shown, and goes on if the selection changes. */
+/**
+ * The running downloads, by what they contain, so that a double click saves one file.
+ * @type {Map<string, AbortController>}
+ */
+const running = new Map();
+
+/** @param {string} text */
+function showStatus(text, className = '') {
+  Object.assign(/** @type {HTMLElement} */ ($('download-status')), {className, textContent: text});
+}
+
+function cancelAll() {
+  showStatus(running.size ? 'The download was canceled, because you were signed out.' : '', 'bad');
+  for (const download of running.values()) download.abort();
+}
+
+addEventListener('unauthenticated', cancelAll);
+$('sign-out')?.addEventListener('click', cancelAll);
+addEventListener('hashchange', () => running.size || showStatus(''));
+addEventListener('beforeunload', event => running.size && event.preventDefault());
+
+/** A download makes its own queries. It can start before the report is shown, and goes on in any other view. */
 export class Downloads {
   /** @type {?Selection} */
   #selection = null;
-  #running = new Set(); // keys, so that a double click saves one file
-  #signal;
   #button = /** @type {HTMLElement} */ ($('download'));
   #totalsButton = /** @type {HTMLElement} */ ($('download-totals'));
-  #status = /** @type {HTMLElement} */ ($('download-status'));
 
-  /** @param {AbortSignal} signal cancels the downloads */
-  constructor(signal) {
-    this.#signal = signal;
+  constructor() {
     this.#button.addEventListener('click', () => this.#start(true));
     this.#totalsButton.addEventListener('click', () => this.#start(false));
   }
@@ -36,40 +52,36 @@ export class Downloads {
     this.#selection = selection.name && selection.kind ? selection : null;
     this.#button.hidden = !this.#selection;
     this.#totalsButton.hidden = !this.#selection || selection.subject !== '';
-    this.#showStatus('');
   }
 
   /** @param {boolean} eachSubject */
   async #start(eachSubject) {
     const selection = this.#selection,
       key = JSON.stringify([selection, eachSubject]);
-    if (!selection || this.#running.has(key)) return;
-    this.#running.add(key);
+    if (!selection || running.has(key)) return;
+    const download = new AbortController();
+    running.set(key, download);
     const what = printable(selection.subject ? `${selection.name} of ${selection.subject}` : selection.name);
     /** @param {number} rows */
-    const progress = rows => this.#showStatus(`Downloading ${what}…${rows ? ` ${plural(rows, 'row')}` : ''}`);
+    const progress = rows => showStatus(`Downloading ${what}…${rows ? ` ${plural(rows, 'row')}` : ''}`);
     try {
       progress(0);
-      const {name, parts, note} = await buildFile(selection, eachSubject && !selection.subject, progress, this.#signal);
-      save(name, parts);
-      this.#showStatus(`Saved ${name}.${note}`);
-    } catch (error) {
-      if (this.#signal.aborted) return;
-      this.#showStatus(
-        `The download of ${what} failed. ${printable(error instanceof Error ? error.message : String(error))}.`,
-        'bad',
+      const {name, parts, note} = await buildFile(
+        selection,
+        eachSubject && !selection.subject,
+        progress,
+        download.signal,
       );
+      save(name, parts);
+      showStatus(`Saved ${name}.${note}`);
+    } catch (error) {
+      if (download.signal.aborted) return;
+      const message = printable(error instanceof Error ? error.message : String(error));
+      showStatus(`The download of ${what} failed. ${message}.`, 'bad');
       if (!(error instanceof APIError || error instanceof ExpiredError)) throw error;
     } finally {
-      this.#running.delete(key);
+      running.delete(key);
     }
-  }
-
-  /** @param {string} text */
-  #showStatus(text, className = 'muted') {
-    if (this.#signal.aborted) return;
-    this.#status.className = className;
-    setText(this.#status, text);
   }
 }
 

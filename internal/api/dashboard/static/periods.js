@@ -9,6 +9,9 @@ const HOUR_MS = 3_600_000;
 
 export const dateOf = time => time.slice(0, 10);
 
+/** Formats a time of the API as in "2026-03-01 09:30:00". */
+export const clockOf = time => time.slice(0, 19).replace('T', ' ');
+
 /** Adds days to a date such as "2026-03-01". */
 export const addDays = (date, days) => dateOf(new Date(Date.parse(date) + days * 24 * HOUR_MS).toISOString());
 

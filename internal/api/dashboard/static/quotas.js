@@ -3,6 +3,7 @@
 import {curlCommand, get, tenantPath} from './api.js';
 import {$, setEmpty, setOptions, setRows, setText} from './dom.js';
 import {PAGE_SIZE, Pager, emptyPageMessage} from './pager.js';
+import {clockOf} from './periods.js';
 import {withTenant} from './picker.js';
 import {poll} from './poll.js';
 import {continueSearch, progressText, startSearch} from './quotasearch.js';
@@ -53,20 +54,20 @@ function watchQuotas(pager, parameters, signal) {
       calendar = await get(`${tenantPath(tenant)}/time-zone`, {}, signal);
       if (month >= calendar.now.slice(0, 7)) return navigate({month: '', cursor: ''}, {replace: true});
       setMonths(earlierMonths(calendar.now), month);
-      search = startSearch(cursor);
+      search = startSearch(cursor, contains);
     }
     let expired = null;
     try {
       search = await continueSearch(search, PAGE_SIZE, request);
     } catch (error) {
-      if (error.field !== 'at') throw error;
+      if (error.field !== 'startedIn') throw error;
       search = {...startSearch(), ended: true};
       expired = expiredMessage(month);
     }
     setText($('quota-progress'), progressText(search, Boolean(contains || share || month)));
     if (hasResult && !search.ended) return;
     hasResult = search.ended;
-    showQuotas(search.entries, month, calendar.timeZone);
+    showQuotas(search.entries, month, calendar);
     setEmpty(search.ended && !search.entries.length ? expired ?? emptyMessage(parameters) : null);
     if (search.ended) await showPager();
   }, {signal, regions: [$('results')], intervalMs: 0, pauseAfter: () => pauseAfter(search)});
@@ -77,9 +78,10 @@ function pauseAfter(search) {
   return search?.requests > 1 ? LONG_SEARCH_REFRESH_MS : REFRESH_MS;
 }
 
-function showQuotas(quotas, month, timeZone) {
+function showQuotas(quotas, month, {now, timeZone}) {
   const periods = month ? `Monthly periods that began in ${monthName(month)}` : 'Current periods';
   setText($('quota-periods'), `${periods} · ${timeZone}`);
+  setText($('quota-read'), `Read at ${clockOf(now)}`);
   setText($('quota-time'), month ? 'Period' : 'Resets');
   $('listing').hidden = !quotas.length;
   setRows($('quotas'), quotas.map(quota => cellsOf(quota, Boolean(month))));

@@ -2,10 +2,12 @@
 // The cells of the table of quotas, and the months that it can show. The API returns times with the offset that the
 // tenant's time zone has at that time, so their text shows the tenant's clock.
 
+import {element} from './dom.js';
 import {formatValue, NONE, parseValue, printable} from './format.js';
-import {addDays, dateOf, monthOf} from './periods.js';
+import {addDays, dateOf} from './periods.js';
 
-const EARLIER_MONTHS = 26; // the server keeps a period for 800 days
+const EARLIER_MONTHS = 25; // they start within the 800 days for which the server keeps a period
+const MAX_UNWRAPPED_LENGTH = 11; // of a number, on a phone
 
 /**
  * @typedef {object} Quota a status from GET /quotas, with numbers as strings
@@ -44,16 +46,14 @@ export function earlierMonths(now) {
 }
 
 /**
- * Returns the parameters of GET /quotas for those of the view. The last day of a month selects the periods that began
- * in that month, whatever their start date.
- *
+ * Returns the parameters of GET /quotas for those of the view.
  * @param {{contains: string, share: string, month: string}} parameters
  */
 export function filterOf({contains, share, month}) {
   return {
     contains,
     ...(share ? {minShare: share, countReserved: 'true'} : {}),
-    ...(month ? {step: 'month', at: monthOf(`${month}-01`)[1]} : {}),
+    ...(month ? {step: 'month', startedIn: month} : {}),
   };
 }
 
@@ -70,12 +70,22 @@ export function cellsOf(quota, earlier) {
   return [
     printable(quota.name),
     quota.step,
-    formatValue(used),
-    {text: formatValue(reserved), className: reserved ? '' : 'muted'},
-    formatValue(limit),
+    numberCell(used),
+    reserved ? numberCell(reserved) : {text: '0', className: 'muted'},
+    numberCell(limit),
     !earlier && used + reserved >= limit ? {text: noRoom(share), className: 'full'} : share,
     earlier ? formatPeriod(quota) : formatReset(quota),
   ];
+}
+
+/**
+ * A long number wraps after a comma, which shows that it goes on. If it were cut off, it would look smaller.
+ * @param {bigint} value
+ */
+function numberCell(value) {
+  const text = formatValue(value);
+  const render = () => text.split(/(?<=,)/).flatMap(group => [group, element('wbr', '')]);
+  return text.length > MAX_UNWRAPPED_LENGTH ? {text, className: 'exact', render} : text;
 }
 
 /** @param {string} share */

@@ -1,7 +1,8 @@
 // @ts-check
 // The ranges of the usage view. A range consists of whole days in the tenant's time zone, and never depends on the step.
 
-import {addDays, dateOf, monthOf} from './periods.js';
+import {APIError} from './api.js';
+import {addDays, clockOf, dateOf, monthOf} from './periods.js';
 
 /** @typedef {{from: string, through: string}} Dates The first and the last date. An empty date is an open end. */
 
@@ -41,6 +42,20 @@ export function validDate(text) {
   return /^(19|2\d)\d\d-\d\d-\d\d$/.test(text) && !Number.isNaN(Date.parse(text)) && addDays(text, 0) === text
     ? text
     : '';
+}
+
+/**
+ * Returns the time from which the ranges count, on the tenant's clock, as in "2026-03-01 09:30:00".
+ * @param {string} at the RFC 3339 time in a link, or the empty string for the present
+ * @param {{now: string, timeZone: string}} calendar the response of GET /time-zone
+ */
+export function referenceTime(at, {now, timeZone}) {
+  if (!at) return clockOf(now);
+  const ms = Date.parse(at.replace(' ', '+')); // a "+" that is not escaped arrives as a space
+  if (!validDate(dateOf(at)) || !/^.{10}T[\d:.]+(Z|[ +-]\d\d:\d\d)$/.test(at) || Number.isNaN(ms)) {
+    throw new APIError(400, 'The time "at" in the link is not valid. It must look like 2026-03-01T09:30:00Z');
+  }
+  return new Date(ms).toLocaleString('sv-SE', {timeZone}); // ISO 8601 order
 }
 
 /**

@@ -3,7 +3,7 @@
 import {COLORS, swatchClass} from './chart.js';
 import {$, element, linkCell, setChildren, setRows, setText} from './dom.js';
 import {NONE, abs, approximate, formatCompact, formatValue, parseValue, plural, printable} from './format.js';
-import {STEPS, periodsOf} from './periods.js';
+import {STEPS, clockOf, periodsOf} from './periods.js';
 import {closingStatus, coveredDates, formatDates, monthLabel} from './ranges.js';
 
 const MAX_TABLE_ROWS = 500;
@@ -23,9 +23,10 @@ const commonPlaces = values => [0, 1, 2, 3].find(n => values.every(v => v % pars
  * @param {import('./history.js').Selection} selection
  * @param {object[]} subjects the reports of the subjects that get their own series
  */
-export function showReport(chart, {report, query, closedBefore, shortened}, {subject, range, step}, subjects = []) {
+export function showReport(chart, {report, query, now, closedBefore, shortened, stepNote}, {subject, range}, subjects = []) {
   const dates = coveredDates(report);
-  const periods = labeledPeriods(report, dates, range !== '');
+  const periods = labeledPeriods(report, dates, range !== '', now);
+  const lastPartial = periods.findLastIndex(period => period.partial);
   const additive = report.kind === 'counter'; // distinct items cannot be added up, because sets can overlap
   const by = subjects.length ? 'subject' : query.by.replace('label:', '');
   const groups = subjects.length ? groupSubjects(report, subjects, additive) : groupRows(report, by);
@@ -36,12 +37,13 @@ export function showReport(chart, {report, query, closedBefore, shortened}, {sub
   const measure = `${additive ? 'Sum' : 'Distinct items'}${report.step === 'total' ? '' : ` per ${report.step}`}`;
   setText($('report-name'), title);
   setText($('report-range'), `${measure} · ${formatDates(dates)} · ${report.timeZone}`);
+  setText($('report-read'), `Read at ${clockOf(now)}`);
   setText($('report-closed'), closingStatus(report, closedBefore));
   $('report-closed').className = `badge ${report.closed ? 'good' : 'muted'}`;
   $('report-closed').title = report.closed ? 'No event can change this range.' : 'New events can still change this range.';
   setText($('report-expired'), [
     shortened && `The range starts on ${dates.from}, because earlier days have expired.`,
-    step !== report.step && 'The hours of this range have expired, so it is shown by day.',
+    stepNote,
   ].filter(Boolean).join(' '));
   const values = report.rows.map(row => parseValue(row.value));
   const places = commonPlaces(values);
@@ -58,8 +60,8 @@ export function showReport(chart, {report, query, closedBefore, shortened}, {sub
   chart.draw({
     description: `${title}: ${measure}. The following table has the values.`,
     x: periods.map((_, i) => i), xRange: [-0.5, periods.length - 0.5], xSteps: TICK_STEPS,
-    series: series.map(s => ({...s, values: s.exact.map(value => approximate(value ?? 0n))})),
-    bars: additive || series.length === 1,
+    series: series.map(s => ({...s, values: s.exact.slice(0, lastPartial + 1 || undefined).map(value => approximate(value ?? 0n))})),
+    bars: additive || series.length === 1, partialLast: lastPartial >= 0,
     formatX: i => periods[i]?.tick ?? '',
     formatY: formatCompact,
     describe: i => ({title: periods[i].label, values: series.map(s => formatCell(s.exact[i], places))}),
@@ -73,13 +75,17 @@ export function showReport(chart, {report, query, closedBefore, shortened}, {sub
   ].filter(Boolean).join(' '));
 }
 
-/** Returns the result of periodsOf, with the label of each period's tick. */
-function labeledPeriods(report, dates, wholeRange) {
-  if (report.step === 'total') return [{start: report.from, label: formatDates(dates), tick: formatDates(dates)}];
-  return periodsOf(report, wholeRange).map(({start, label}) => ({
+/** Returns the result of periodsOf, with the label of each period's tick. A partial period has data, and has not ended. */
+function labeledPeriods(report, dates, wholeRange, now) {
+  const isAhead = time => Date.parse(time) > Date.parse(now);
+  const partial = new Set(report.rows.filter(row => isAhead(row.end) && isAhead(report.to)).map(row => row.start));
+  const isTotal = report.step === 'total';
+  const periods = isTotal ? [{start: report.from, label: formatDates(dates)}] : periodsOf(report, wholeRange);
+  return periods.map(({start, label}) => ({
     start,
-    label: report.step === 'month' ? monthLabel(label, dates) : label,
-    get tick() { return STEPS.get(report.step).tick(label); }, // only a few of thousands are drawn
+    partial: partial.has(start),
+    label: (report.step === 'month' ? monthLabel(label, dates) : label) + (partial.has(start) ? ' so far' : ''),
+    get tick() { return isTotal ? label : STEPS.get(report.step).tick(label); }, // only a few of thousands are drawn
   }));
 }
 

@@ -6,6 +6,7 @@ import {$, onTyping, setEmpty, setField, setOptions, setText} from './dom.js';
 import {Downloads} from './download.js';
 import {formatInteger, formatValue, printable} from './format.js';
 import {ExpiredError, findLabels, loadReport, loadSubjects} from './history.js';
+import {dateOf} from './periods.js';
 import {Picker, withTenant} from './picker.js';
 import {poll} from './poll.js';
 import {RANGES, coveredDates, formatDates, validDate} from './ranges.js';
@@ -37,7 +38,7 @@ async function listNames(tenant, query, signal) {
 export function mountUsage(token, viewSignal) {
   const chart = new Chart($('usage-chart'), viewSignal);
   const picker = new Picker($('name'), 'Name', value => navigate({...parsePickerValue(value), by: ''}), pickerText);
-  const downloads = new Downloads(viewSignal);
+  const downloads = new Downloads();
   let tenantOfPicker;
   let labels = {metric: '', names: []};
   let shownDates = {}; // the initial dates of a custom range
@@ -65,6 +66,7 @@ export function mountUsage(token, viewSignal) {
     if (labels.metric !== metric) labels = {metric, names: []};
     showControls(selection, labels.names);
     downloads.select(selection);
+    $('usage-present').href = fragment('usage', {...parameters, at: ''});
     if (!name || !kind) return poll(() => chooseName(selection, signal), {signal, regions: [$('results')]});
 
     const cache = {};
@@ -75,8 +77,11 @@ export function mountUsage(token, viewSignal) {
         if (!(error instanceof ExpiredError)) throw error;
         showMessage({title: 'Expired history', text: `${error.message}. Choose a later range.`});
       });
+      showQuotasLink(selection, loaded);
       if (!loaded) return;
       shownDates = coveredDates(loaded.report);
+      if (selection.at) setText($('usage-at'), `${loaded.time} (${loaded.report.timeZone})`);
+      $('usage-permalink').href = fragment('usage', {...parameters, at: selection.at || loaded.now});
       if (!loaded.report.rows.length) {
         ranked = false;
         return showMessage(noRowsMessage(selection, loaded));
@@ -94,10 +99,12 @@ export function mountUsage(token, viewSignal) {
       }
       if (subject) return;
       const counts = by === 'subject' ? BY_SUBJECT : TOP_SUBJECTS;
-      const {report, ranking, charted} = await loadSubjects(loaded, counts, signal);
+      const {report, ranking, refusal, charted} = await loadSubjects(loaded, counts, signal);
       if (!report.rows.length) return; // the tenant has just been deleted
       showReport(chart, {...loaded, report}, selection, charted);
-      showRanking({kind, rows: ranking ?? [], message: rankingNote(ranking, counts, [loaded.report, report])}, hrefOf);
+      const message = refusal ? `Subjects could not be ranked: ${refusal}. "This month" and "Last month" are the fastest.` :
+        rankingNote(ranking, counts, [loaded.report, report]);
+      showRanking({kind, rows: ranking, message}, hrefOf);
       ranked = true;
     }, {signal, regions: [$('results')], intervalMs: REFRESH_MS, pauseAfter: ms => ms * PAUSE_FACTOR});
   });
@@ -107,10 +114,10 @@ export function mountUsage(token, viewSignal) {
  * Applies the defaults to the parameters of the URL fragment. There, a label needs its prefix only if it is "subject".
  * @returns {import('./history.js').Selection}
  */
-function parseSelection({tenant, name = '', kind, subject = '', by = '', step, range, from = '', through = ''}) {
+function parseSelection({tenant, name = '', kind, subject = '', by = '', step, range, from = '', through = '', at = ''}) {
   const label = by.match(/^(?:label:)?(\w+)$/)?.[1];
   return {
-    tenant, name, subject,
+    tenant, name, subject, at,
     kind: KINDS.includes(kind) ? kind : '',
     by: by === 'subject' ? by : label ? `label:${label}` : '',
     step: STEPS.includes(step) && !(step === 'hour' && kind === 'set') ? step : 'day',
@@ -120,9 +127,8 @@ function parseSelection({tenant, name = '', kind, subject = '', by = '', step, r
 }
 
 function showControls(selection, labels) {
-  const {tenant, subject} = selection;
   showLabels(labels, selection.by);
-  setField($('subject'), subject);
+  setField($('subject'), selection.subject);
   $('step').value = selection.step;
   $('step').querySelector('[value=hour]').disabled = selection.kind === 'set';
   $('range').value = selection.range;
@@ -130,8 +136,16 @@ function showControls(selection, labels) {
     $(id).parentElement.hidden = selection.range !== 'custom';
     setField($(id), selection[id]);
   }
+  $('usage-time').hidden = !selection.at;
+  setText($('usage-at'), printable(selection.at));
+  $('subject-quotas').hidden = true; // until its month is known
+}
+
+/** If the range has ended, the link leads to the month in which it began. */
+function showQuotasLink({tenant, subject}, loaded) {
+  const hasEnded = loaded && dateOf(loaded.report.to) <= dateOf(loaded.now);
   $('subject-quotas').hidden = !subject;
-  $('subject-quotas').href = fragment('quotas', {tenant, contains: subject});
+  $('subject-quotas').href = fragment('quotas', {tenant, contains: subject, month: hasEnded && loaded.report.from.slice(0, 7)});
   setText($('subject-quotas'), `Quotas with "${printable(subject)}" in their name`);
 }
 
@@ -161,20 +175,19 @@ async function chooseName({tenant, name}, signal) {
   });
 }
 
-function noRowsMessage({range, subject}, {report, shortened}) {
+function noRowsMessage({range, subject, at}, {report, shortened}) {
   const text = [
-    range ? `There is no usage in ${formatDates(coveredDates(report))}.` : 'There is no history, or it has expired.',
+    range || subject || at ? `There is no usage in ${formatDates(coveredDates(report))}.` : 'There is no history, or it has expired.',
     shortened && 'Earlier days have expired.',
     subject && `The subject "${printable(subject)}" must match exactly, including capitals and spaces.`,
     subject !== subject.trim() && 'It starts or ends with a space.',
     range && 'The range "Latest data" shows the most recent history.',
   ].filter(Boolean).join(' ');
-  return {title: subject ? 'No data for this subject' : range ? 'No data in this range' : 'No history', text};
+  return {title: subject ? 'No data for this subject' : range || at ? 'No data in this range' : 'No history', text};
 }
 
 /** Says what a ranking omits. before and after are the reports that were read around it. */
 function rankingNote(ranking, {top}, [before, after]) {
-  if (!ranking) return 'Subjects could not be ranked for this range. "This month" and "Last month" are the fastest.';
   if (!ranking.length) return top === BY_SUBJECT.top ? 'No usage in this range has a subject.' : '';
   if (ranking.length === top) {
     const more = top === BY_SUBJECT.top ? '' : ' Group by subject to list more.';

@@ -37,12 +37,12 @@ test('an earlier period has its first and last day, and says whether it is final
 
 test('the months follow the clock of the tenant', () => {
   const months = earlierMonths('2030-01-01T00:30:00+14:00');
-  assert.deepEqual([months[0], months[1], months.at(-1)], ['2029-12', '2029-11', '2027-11']);
+  assert.deepEqual([months[0], months[1], months.at(-1)], ['2029-12', '2029-11', '2027-12']);
   assert.deepEqual(['2030-12', '2030-13', '2030-1', '2030-01-01', ''].filter(isMonth), ['2030-12']);
   assert.deepEqual(filterOf({contains: 'x', share: '', month: '2028-02'}), {
     contains: 'x',
     step: 'month',
-    at: '2028-02-29',
+    startedIn: '2028-02',
   });
 });
 
@@ -75,4 +75,30 @@ test('a search passes empty responses, continues after a failure, and ends with 
 
 test('a search ends with the last quota', async () => {
   assert.equal((await continueSearch(startSearch(''), 3, async () => ({quotas: []}))).ended, true);
+});
+
+/** Returns the names on each page of a search for text, and its number of requests. A response has two quotas. */
+async function pagesOf(names, text) {
+  const request = async ({cursor}) => {
+    const end = Number(cursor) + 2;
+    return {quotas: names.slice(end - 2, end).map(name => ({name})), cursor: end < names.length ? String(end) : ''};
+  };
+  const pages = [];
+  let search = {cursor: ''};
+  do {
+    search = startSearch(search.cursor, text);
+    while (!search.ended) search = await continueSearch(search, 3, request);
+    pages.push([search.entries.map(quota => quota.name).join(' '), search.requests]);
+  } while (search.cursor);
+  return pages;
+}
+
+test('exact matches come first, and every match is on one page', async () => {
+  const names = ['a/c-12', 'a/c-12-eu', 'a/c-120', 'a/c-12é', 'a/xc-12', 'b_c-12', 'c-12', 'c-120/c-12', 'd:c-12:e'];
+  assert.deepEqual(await pagesOf(names, 'c-12'), [
+    ['a/c-12 c-12 c-120/c-12', 4], // no later quota can precede these
+    ['d:c-12:e a/c-12-eu b_c-12', 5],
+    ['a/c-120 a/c-12é a/xc-12', 5],
+  ]);
+  assert.deepEqual(await pagesOf(['a(.x', 'b/(.'], '(.'), [['b/(. a(.x', 1]]);
 });

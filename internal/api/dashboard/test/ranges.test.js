@@ -1,7 +1,7 @@
 import assert from 'node:assert/strict';
 import {test} from 'node:test';
 
-import {closingStatus, coveredDates, datesOf, monthLabel, validDate} from '../static/ranges.js';
+import {closingStatus, coveredDates, datesOf, monthLabel, referenceTime, validDate} from '../static/ranges.js';
 
 for (const [range, today, from, through] of [
   ['7', '2027-01-06', '2026-12-31', '2027-01-06'],
@@ -50,4 +50,15 @@ test('a range is closed, open, or open from the closing time', () => {
   assert.equal(closingStatus(report, '2026-03-01T00:00:00+01:00'), 'Open');
   assert.equal(closingStatus(report, '2026-03-15T00:00:00+01:00'), 'Open from 2026-03-15');
   assert.equal(closingStatus(report, '2026-03-15T09:00:00+01:00'), 'Open from 2026-03-15 09:00');
+});
+
+test("the time in a link is read on the tenant's clock", () => {
+  const calendar = {now: '2026-06-15T12:00:00+02:00', timeZone: 'Europe/Berlin'};
+  assert.equal(referenceTime('', calendar), '2026-06-15 12:00:00');
+  for (const at of ['2026-03-31T22:00:00.5Z', '2026-03-31T15:00:00-07:00', '2026-04-01T03:30:00 05:30']) {
+    assert.equal(referenceTime(at, calendar), '2026-04-01 00:00:00');
+  }
+  for (const at of ['x', '2026-03-31', '2026-03-31T22:00:00', '2026-02-31T00:00:00Z', '2026-03-31T25:00:00Z']) {
+    assert.throws(() => referenceTime(at, calendar), /"at" in the link is not valid/);
+  }
 });
