@@ -96,6 +96,11 @@ func repeat(t *testing.T, interval time.Duration, f func()) {
 	})
 }
 
+// nextStep is the cluster view's badge, its two sentences, and the section of the guide that it links to.
+const nextStep = `text('#health, #next-step > *') + '|' + $('#next-step a').hash.slice(1)`
+
+const noAnswerStep = "Unknown|It is unknown what works.|Run quipu health for each node.|the-cluster-is-down"
+
 func testDashboardRaft(t *testing.T) {
 	c := e2e.StartLoopbackCluster(t, 3)
 	b := checkClusterView(t, c, "Raft", "Lag (entries)", "1") // n1 first ran alone, to create the cluster
@@ -105,9 +110,19 @@ func testDashboardRaft(t *testing.T) {
 	b.wait(`text('#health')`, "Unavailable")
 	b.wait(`rows('#nodes').slice(1).map(row => [row[1].split(' ')[0], row[4], row[5]])`,
 		`[["Down","–","–"],["Down","–","–"]]`)
+	b.wait(nextStep, "Unavailable|Writes are refused, and reads fail.|Start n2 or n3.|the-cluster-is-down")
+	if got := b.run(`text('#totals .rate, #nodes tbody tr:first-child .rate')`); got != "–|–|–|–|–|–" {
+		t.Errorf("rates without a majority: got %s, want none", got)
+	}
 	c.Nodes[0].Kill()
 	b.wait(`[text('#health'), text('#total-nodes'), ...rows('#nodes').map(row => row[1])]`,
 		`["Unknown","– of 3","Unknown","Unknown","Unknown"]`)
+
+	b.click("nav [data-view=counters]")
+	b.wait(`text('h1')`, "Counters, sets and hashes")
+	b.click("nav [data-view=cluster]")
+	b.wait(`[text('h1'), text('#totals dd')]`, `["Cluster Unknown","–|–|–|–"]`)
+	b.wait(nextStep, noAnswerStep)
 }
 
 // testDashboardWithoutQuorum loads the page through HAProxy while two of three nodes are down.
@@ -133,6 +148,7 @@ func testDashboardTableStore(t *testing.T) {
 		c.Nodes[1].Stop()
 		c.Nodes[2].Stop()
 		b.wait(`[text('#health'), text('#health-detail')]`, `["Degraded","Node n2 is stopped. Node n3 is stopped."]`)
+		b.wait(`text('#next-step a')`, "Start or restart n2 and n3.")
 	})
 }
 
@@ -191,6 +207,7 @@ func checkClusterView(t *testing.T, c *e2e.Cluster, store, storeColumn, n1Restar
 	c.Nodes[2].Kill()
 	b.wait(`[text('#health'), text('#health-detail'), text('#total-nodes'), rows('#nodes')[2][5]]`,
 		`["Degraded","Node n3 is down.","2 of 3","–"]`)
+	b.wait(`[text('#next-step a'), text('#totals .rate')]`, `["Start or restart n3.","–|–|–"]`)
 	c.Nodes[2].Start()
 	b.wait(`[text('#health'), ...rows('#nodes').map(row => row[8]), text('#problems')]`,
 		`["Healthy","`+n1Restarts+`","0","1",""]`)

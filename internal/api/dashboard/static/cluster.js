@@ -9,6 +9,7 @@ import {
 } from './format.js';
 import {UNKNOWN_HEALTH, describeVersions, healthOf, lagOf} from './health.js';
 import {now, poll} from './poll.js';
+import {probe} from './probe.js';
 import {NodeRates, nodeTotals} from './rates.js';
 
 const HISTORY_MS = 300_000;
@@ -43,25 +44,40 @@ const METRICS = [
 const metricValue = (metric, rates) => rates ? metric.value(rates) : null;
 
 export function mountCluster(_token, signal) {
+  $('traffic').dataset.state = 'failed'; // hides the charts until the nodes are known
   const charts = METRICS.map(metric => new Chart($(`${metric.id}-chart`), signal));
   const traffic = new Map(); // by node name: {counters, rates}
   let history = []; // [{time, rates}], with a Map from node names to their rates
-  let nodes = null;
+  let nodes = [];
   let leader = '';
+  let situation; // the badge and the states of the nodes, as text
 
   const ratesOf = node => node.state === 'alive' ? traffic.get(node.name)?.rates.get(now()) : null;
   const showNodes = () => {
-    showTotals(nodes, nodes.map(ratesOf).filter(Boolean));
+    showTotals(nodes, nodes.map(ratesOf));
     setRows($('nodes'), nodes.map((node, i) => nodeRow(node, i, leader, traffic.get(node.name)?.counters, ratesOf(node))));
   };
 
+  function show(health, membership) {
+    ({nodes, leader} = membership);
+    // During an outage, nodes cannot commit their counters. Rates from before a change would pass for current ones.
+    const before = situation;
+    situation = JSON.stringify([health.text, nodes.map(node => [node.name, node.state, node.condition])]);
+    if (situation !== before) for (const {rates} of traffic.values()) rates.reset();
+    showHealth(health);
+    setText($('versions'), health === UNKNOWN_HEALTH ? '' : printable(describeVersions(nodes)));
+    setText($('upgrade'), UPGRADES[membership.upgrade] ?? '');
+    showNodes();
+  }
+
   async function refreshTraffic() {
-    await Promise.all(nodes.map(async ({name}) => {
+    // A browser opens only six connections. Parallel reads that wait for a quorum would leave none for the probe.
+    for (const {name} of nodes) {
       const counters = await readCounters(name, signal);
       const rates = traffic.get(name)?.rates ?? new NodeRates();
       rates.add(counters, now());
       traffic.set(name, {counters, rates});
-    }));
+    }
     history = extend(history, {time: Date.now(), rates: new Map(nodes.map(node => [node.name, ratesOf(node)]))});
     showNodes();
     for (const [i, metric] of METRICS.entries()) charts[i].draw(chartData(metric, nodes, history));
@@ -69,24 +85,18 @@ export function mountCluster(_token, signal) {
 
   // Only a live node can report that the others are dead. Without an answer, the last states prove nothing.
   function onState(state) {
-    if (state !== 'stale') return;
-    nodes = nodes.map(node => ({...node, state: 'unknown'}));
-    showHealth(UNKNOWN_HEALTH);
-    showNodes();
+    if (state !== 'stale' && state !== 'failed') return;
+    show(UNKNOWN_HEALTH, {leader: '', nodes: nodes.map(({name, http}) => ({name, http, state: 'unknown'}))});
   }
 
   // The node counters have their own loop. Reading them needs a quorum, and the health must stay current without one.
   poll(async () => {
-    const [membership, status] = await Promise.all([get('v1/nodes', {}, signal), get('v1/status', {}, signal)]);
-    const first = !nodes;
-    ({nodes, leader} = membership);
-    showHealth(healthOf(membership, status));
-    setText($('versions'), printable(describeVersions(nodes)));
-    setText($('upgrade'), UPGRADES[membership.upgrade] ?? '');
-    setText($('store-column'), status.store === 'raft' ? 'Lag (entries)' : 'Shards');
-    showNodes();
-    if (first) poll(refreshTraffic, {signal, regions: [$('traffic')]});
-  }, {signal, regions: [$('membership'), $('totals'), $('node-list')], onState});
+    const {membership, status} = await probe(signal);
+    const first = !nodes.length;
+    show(healthOf(membership, status), membership);
+    setText($('store-column'), nodes[0]?.role === 'member' ? 'Shards' : 'Lag (entries)');
+    if (first && nodes.length) poll(refreshTraffic, {signal, regions: [$('traffic')]});
+  }, {signal, regions: [$('totals'), $('node-list')], onState});
   return () => {};
 }
 
@@ -99,17 +109,22 @@ async function readCounters(name, signal) {
   }
 }
 
-function showHealth({text, className, detail}) {
+function showHealth({text, className, detail, step}) {
   setText($('health'), text);
   $('health').className = `badge ${className}`;
   setText($('health-detail'), printable(detail));
+  const [works, action] = $('next-step').children;
+  setText(works, printable(step.works));
+  setText(action, printable(step.action));
+  action.href = step.guide;
+  $('next-step').hidden = false;
 }
 
 function showTotals(nodes, rates) {
   const alive = nodes.filter(node => node.state === 'alive').length;
-  setText($('total-nodes'), `${nodes.every(node => node.state === 'unknown') ? NONE : alive} of ${nodes.length}`);
-  // The sum over only some of the live nodes would understate the traffic.
-  const total = rates.length && rates.length === alive &&
+  setText($('total-nodes'), nodes.length ? `${alive || NONE} of ${nodes.length}` : NONE);
+  // A sum that lacks a node would understate the traffic. Even a node that seems down may be answering with errors.
+  const total = rates.length && rates.every(Boolean) &&
     Object.fromEntries(Object.keys(rates[0]).map(key => [key, rates.reduce((sum, r) => sum + r[key], 0)]));
   for (const metric of METRICS) setText($(`total-${metric.id}`), metric.format(metricValue(metric, total)));
 }
@@ -121,7 +136,7 @@ function nodeRow(node, index, leader, counters, rates) {
   return [
     {text: printable(node.name), className: swatchClass(index)},
     node.state === 'dead' && lastSeenMs >= 0 ? {...state, text: `Down ${formatDuration(lastSeenMs)}`} : state,
-    node.role[0].toUpperCase() + node.role.slice(1),
+    node.role ? node.role[0].toUpperCase() + node.role.slice(1) : NONE,
     {text: printable(node.http ?? NONE), className: 'muted'},
     node.role === 'member' ? formatInteger(node.shards?.length ?? 0) : lag === null ? NONE : formatInteger(lag),
     ...METRICS.map(metric => metric.format(metricValue(metric, rates))),

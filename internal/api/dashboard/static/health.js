@@ -2,14 +2,15 @@
 // What the cluster view concludes from the responses of GET /v1/nodes and GET /v1/status.
 
 import {plural} from './format.js';
+import {NO_ANSWER, nextStep} from './nextstep.js';
 
 /**
- * @typedef {{name: string, state: string, condition?: string, readOnly?: boolean, version?: string,
- *   appliedEntry: string, lagEntries: string}} Node
+ * @typedef {{name: string, role: string, state: string, condition?: string, readOnly?: boolean, version?: string,
+ *   appliedEntry: string, lagEntries: string, shards?: string[]}} Node
  * @typedef {{leader: string, nodes: Node[], databaseFindings?: {problem: string, remedy: string}[],
  *   stoppedShards?: {shard: string, lastCommit?: string}[]}} Membership
  * @typedef {{node: string, store: string, ready: boolean, reason?: string, warning?: string}} Status
- * @typedef {{text: string, className: string, detail: string}} Health
+ * @typedef {{text: string, className: string, detail: string, step: import('./nextstep.js').Step}} Health
  */
 
 /** @type {Record<string, string>} */
@@ -21,33 +22,50 @@ const STATE_PROBLEMS = {dead: 'is down', stopped: 'is stopped', unknown: 'has no
 export const UNKNOWN_HEALTH = {
   text: 'Unknown',
   className: 'warning',
-  detail: 'The page gets no answer from the cluster. All nodes may be down.',
+  detail: 'The page gets no answer from the cluster.',
+  step: NO_ANSWER,
 };
 
 /**
  * @param {Membership} membership
- * @param {Status} status
+ * @param {?Status} status
  * @returns {Health}
  */
-export function healthOf({leader, nodes, databaseFindings = [], stoppedShards = []}, status) {
-  const leaderless = status.store === 'raft' && !leader;
+export function healthOf(membership, status) {
+  const {leader, nodes, databaseFindings = [], stoppedShards = []} = membership;
+  const onTable = nodes.some(node => node.role === 'member');
+  const leaderless = !onTable && !leader;
+  const unowned = onTable && lacksOwner(nodes);
+  const unready = status?.ready === false;
   const problems = [
     leaderless && 'The cluster has no leader.',
-    stoppedShards.length && describeStopped(stoppedShards),
+    stoppedShards.length ? describeStopped(stoppedShards) : unowned && 'A shard has no running owner.',
     ...nodes.flatMap(node => problemsOf(node).map(problem => `Node ${node.name} ${problem}.`)),
-    !status.ready && `Node ${status.node} is not ready: ${status.reason}.`,
-    status.warning && `Clock warning: ${status.warning}.`,
+    !status && 'The request for the status gets no answer.',
+    unready && `Node ${status.node} is not ready: ${status.reason}.`,
+    status?.warning && `Clock warning: ${status.warning}.`,
     ...databaseFindings.map(({problem, remedy}) => `Database: ${problem}; ${remedy}.`),
   ].filter(Boolean);
   const [text, className] = stoppedShards.length
     ? ['Writes lost', 'bad']
-    : leaderless || !status.ready
+    : leaderless || unready
       ? ['Unavailable', 'bad']
       : problems.length
         ? ['Degraded', 'warning']
         : ['Healthy', 'good'];
-  const summary = `${STORES[status.store] ?? status.store} store · ${plural(nodes.length, 'node')}`;
-  return {text, className, detail: problems.join(' ') || summary};
+  const store = status?.store ?? '';
+  const detail = problems.join(' ') || `${STORES[store] ?? store} store · ${plural(nodes.length, 'node')}`;
+  return {text, className, detail, step: nextStep(membership, status, {onTable, leaderless, unowned})};
+}
+
+/**
+ * Reports whether a shard of a table store is known to have no live owner. The response lacks the number of shards,
+ * but they are numbered from 0.
+ * @param {Node[]} nodes
+ */
+function lacksOwner(nodes) {
+  const running = nodes.flatMap(node => (node.state === 'alive' && node.shards) || []);
+  return running.length <= Math.max(0, ...nodes.flatMap(node => node.shards ?? []).map(Number));
 }
 
 /** @param {Node} node */

@@ -87,12 +87,20 @@ const MAX_SILENCE_MS = 25_000;
  */
 export class NodeRates {
   #samples = [];
+  #time; // the uptime in the last counters, or null after a reset
+
+  /** Starts over. The next counters may have been committed long before, so the first sample is the commit after them. */
+  reset() {
+    this.#samples = [];
+    this.#time = null;
+  }
 
   /** Records the node counters, which arrived at the time received. */
   add(counters, received) {
     const time = 1000 * Number(counters.uptime_seconds ?? 0);
     if (counters.starts !== this.#samples.at(-1)?.counters.starts) this.#samples = [];
-    if (time !== this.#samples.at(-1)?.time) addSample(this.#samples, {time, counters, received}, NODE_WINDOW_MS);
+    if (this.#time !== null && time !== this.#time) addSample(this.#samples, {time, counters, received}, NODE_WINDOW_MS);
+    this.#time = time;
   }
 
   /** Returns the fields of nodeTotals, each per second, or null if they are not known at the time now. */

@@ -2,7 +2,7 @@ import assert from 'node:assert/strict';
 import {test} from 'node:test';
 import {describeVersions, healthOf, lagOf} from '../static/health.js';
 
-const cluster = (...nodes) => nodes.map((node, i) => ({name: `n${i + 1}`, state: 'alive', ...node}));
+const cluster = (...nodes) => nodes.map((node, i) => ({name: `n${i + 1}`, role: 'member', state: 'alive', ...node}));
 
 test('a cluster is healthy only if every node is', () => {
   for (const [node, text, detail] of [
@@ -12,7 +12,7 @@ test('a cluster is healthy only if every node is', () => {
     [{condition: 'disk-full'}, 'Degraded', 'Node n2 has a full disk.'],
     [{condition: 'diverged', readOnly: true}, 'Degraded', 'Node n2 is diverged. Node n2 is read-only.'],
   ]) {
-    const health = healthOf({leader: '', nodes: cluster({}, node)}, {store: 'PostgreSQL', ready: true});
+    const health = healthOf({leader: '', nodes: cluster({shards: ['0']}, node)}, {store: 'PostgreSQL', ready: true});
     assert.deepEqual([health.text, health.detail], [text, detail]);
   }
 });
