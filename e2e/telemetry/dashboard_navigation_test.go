@@ -37,6 +37,8 @@ func TestDashboardNavigation(t *testing.T) {
 	b := openTab(t, front.URL, "#counters", "status of 404")
 
 	checkItemCounts(s, b)
+	checkOtherTypes(s, b)
+	checkFocusInMovingRows(s, b)
 	checkSlowRequests(s, b)
 	checkPaging(s, b)
 	checkLongNumbers(s, b)
@@ -58,6 +60,37 @@ func checkItemCounts(s *e2e.Server, b *tab) {
 	b.choose("#tenant select", "mixed")
 	b.wait(`[text('#item-count'), ...rows('#names').map(row => row.slice(0, 2))]`, `["1",["hits","5"]]`)
 	b.checkLayouts("items")
+}
+
+// checkOtherTypes searches for names that only another type has.
+func checkOtherTypes(s *e2e.Server, b *tab) {
+	mustPost(s, "/v1/tenants/mixed/hashes/index/fields/home/add", jsonObject{"delta": 1})
+	for _, c := range [][2]string{
+		{"prefix=i", "No matching counters|The search matches only sets and hashes. Change the type to see them."},
+		{"prefix=h&kind=sets", "No matching sets|The search matches only counters. Change the type to see them."},
+		{"prefix=x", "No matching counters|The search matches the start of a name, and is case-sensitive."},
+	} {
+		b.run(`location.hash = '#counters?tenant=mixed&` + c[0] + `'`)
+		b.wait(`text('#empty > *')`, c[1])
+	}
+}
+
+// checkFocusInMovingRows adds and deletes a row above the link that has the focus.
+func checkFocusInMovingRows(s *e2e.Server, b *tab) {
+	counter := func(metric string) string {
+		return "/v1/tenants/moving/counters/" + url.PathEscape(metric+`{plan="free"}`)
+	}
+	mustPost(s, counter("b")+"/add", jsonObject{})
+	b.run(`location.hash = '#counters?tenant=moving'`)
+	b.wait(`text('#names a')`, "b")
+	b.run(`$('#names a').focus()`)
+	const focus = `[text('#names a'), document.activeElement.text]`
+	mustPost(s, counter("a")+"/add", jsonObject{})
+	b.wait(focus, `["a|b","b"]`)
+	if err := s.Call(http.MethodDelete, counter("a"), nil); err != nil {
+		s.T.Fatal(err)
+	}
+	b.wait(focus, `["b","b"]`)
 }
 
 // checkLongNumbers checks that a total of 21 digits, and each of its series, stays on one line.

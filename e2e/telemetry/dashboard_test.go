@@ -449,11 +449,24 @@ func testDashboardSignIn(t *testing.T) {
 	b.do(chromedp.Reload())
 	b.wait(`[text('#token-name'), text('nav a'), text('#names tbody th'), localStorage.length, document.cookie]`,
 		`["root","Cluster|Services|Counters|Usage|Quotas","salaries",0,""]`)
+	for _, view := range []string{"usage", "quotas"} {
+		b.click("nav [data-view=" + view + "]")
+		b.wait(`$('nav [aria-current]').dataset.view`, view)
+	}
 	b.click("#sign-out")
 	b.wait(signedOut, `["","",0,false]`)
 
 	signIn(shop)
 	b.wait(`[location.hash, text('#problems')]`, `["#counters?tenant=shop",""]`)
+	// The two earlier entries of the browser's history name the previous user's tenant.
+	for range 2 {
+		index := b.run(`navigation.currentEntry.index - 1`)
+		b.run(`history.back()`)
+		place := `[navigation.currentEntry.index, location.hash, $('#tenant select').value, text('#problems')]`
+		b.wait(place, `[`+index+`,"#counters?tenant=shop","shop",""]`)
+		b.do(chromedp.Reload())
+		b.wait(place, `[`+index+`,"#counters?tenant=shop","shop",""]`)
+	}
 	b.run(`location.hash = '#counters?tenant=private'`)
 	b.wait(`[text('#problems').includes('requires a token with the read permission'), rows('#names')]`, "[true,[]]")
 	b.run(`location.hash = '#cluster'`)

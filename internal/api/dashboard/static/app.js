@@ -26,7 +26,6 @@ const main = document.querySelector('main');
 const nav = document.querySelector('nav');
 
 let token = null; // the response of GET /v1/token, or null while signed out
-let hadUser = Boolean(secret.get()); // if so, the fragment can be that of an earlier user
 let view = null; // {name, show}
 let viewLifetime = new AbortController();
 let parametersLifetime = new AbortController();
@@ -45,8 +44,21 @@ const mayRead = tenant => token.allTenants || token.tenants.includes(tenant);
 /** Removes the view and its parameters from the URL. */
 const clearFragment = () => history.replaceState(null, '', location.pathname);
 
+/**
+ * Records in the current entry of the browser's history which token has visited it. The entries outlive a sign-out, so
+ * this clears one that an earlier user has left with a tenant that the token cannot read.
+ */
+function claimHistoryEntry() {
+  const user = JSON.stringify(token);
+  if (history.state?.user === user) return;
+  const {tenant} = readState().parameters;
+  if (history.state?.user && tenant && !mayRead(tenant)) clearFragment();
+  else history.replaceState({user}, '');
+}
+
 function route() {
   if (!token) return;
+  claimHistoryEntry();
   const allowed = name => VIEWS.has(name) && (name !== 'cluster' || mayRead('_node'));
   const {view: name, parameters} = readState();
   if (!allowed(name)) return location.replace(fragment([...VIEWS.keys()].find(allowed), {}));
@@ -75,15 +87,12 @@ function setToken(value) {
 }
 
 /** Asks the server about the stored secret, if any. A rejection raises the event "unauthenticated". */
-function signIn({afterOtherUser}) {
+function signIn() {
   parametersLifetime.abort();
   parametersLifetime = new AbortController();
   const {signal} = parametersLifetime;
   poll(async () => {
     setToken(await get('v1/token', {}, signal));
-    hadUser = true;
-    const {tenant} = readState().parameters;
-    if (afterOtherUser && tenant && !mayRead(tenant)) clearFragment();
     route();
   }, {signal, once: true});
 }
@@ -100,15 +109,17 @@ function signOut(message) {
     const value = $('secret').value.trim();
     if (!/^[!-~]{1,256}$/.test(value)) return signOut('This is not a token. A token starts with "quipu_".');
     secret.set(value);
-    signIn({afterOtherUser: hadUser});
+    signIn();
   });
 }
 
 addEventListener('unauthenticated', () => signOut(secret.get() ? 'The token is unknown, revoked or expired.' : ''));
 addEventListener('beforehashchange', () => parametersLifetime.abort());
 addEventListener('hashchange', route);
+// Back can revive a whole page from the browser's cache, with the data of a user who has signed out since.
+addEventListener('pageshow', event => event.persisted && location.reload());
 $('sign-out').addEventListener('click', () => {
   clearFragment();
   signOut('');
 });
-signIn({afterOtherUser: false});
+signIn();

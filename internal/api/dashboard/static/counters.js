@@ -62,10 +62,9 @@ export function mountCounters(token, signal) {
       const sent = now();
       const page = await load();
       const received = now();
-      if (isOverview && !parameters.kind && !page.entries.length) {
-        const other = await findOtherKind(tenant, signal);
-        if (other) return navigate({defaultKind: other.nouns}, {replace: true});
-      }
+      const isEmpty = !page.entries.length && !cursor && !metric;
+      const others = isEmpty && (prefix || isOverview && !parameters.kind) ? await findOtherKinds(kind, tenant, prefix, signal) : [];
+      if (others.length && !prefix) return navigate({defaultKind: others[0].nouns}, {replace: true});
       showItemCount(isOverview ? await readItemCount(tenant, signal) : null);
       metrics = metric ? [page.metric] : page.entries;
       const withTotal = metrics.filter(one => !totalOf(one, kind.nouns).reason);
@@ -75,7 +74,7 @@ export function mountCounters(token, signal) {
       $('listing').hidden = Boolean(metric) || !page.entries.length;
       $('metric').hidden = !metric;
       $('series-list').hidden = !page.entries.length;
-      setEmpty(page.entries.length ? null : emptyMessage(kind, {tenant, prefix, cursor, metric, search}, page));
+      setEmpty(page.entries.length ? null : emptyMessage(kind, {tenant, prefix, cursor, metric, search}, page, others));
       render = () => metric ? showMetric(page.metric, view) : showMetrics(page.entries, view);
       render();
       reveal(); // an invisible element cannot take the focus
@@ -97,12 +96,11 @@ async function firstEntry(tenant, {nouns}, prefix, signal) {
   return (await list(`${tenantPath(tenant)}/${nouns}`, nouns, {prefix, limit: 1}, signal)).entries[0];
 }
 
-/** Returns the kind to show for a tenant without counters, or null if the tenant is empty. */
-async function findOtherKind(tenant, signal) {
-  for (const kind of [SETS, HASHES]) {
-    if (await firstEntry(tenant, kind, '', signal)) return kind;
-  }
-  return null;
+/** Returns the kinds, apart from shown, of which the tenant has a name that starts with prefix. */
+async function findOtherKinds(shown, tenant, prefix, signal) {
+  const kinds = [COUNTERS, SETS, HASHES].filter(kind => kind !== shown);
+  const entries = await Promise.all(kinds.map(kind => firstEntry(tenant, kind, prefix, signal)));
+  return kinds.filter((_, i) => entries[i]);
 }
 
 /** Returns the number of items that POST /items has added, or null if there are none. */
@@ -127,7 +125,9 @@ function listingOf({noun, nouns}, {prefix, metric, search}, onProgress) {
   return {route: nouns, noun: 'metric', nouns: 'metrics', listPage: listMetrics};
 }
 
-function emptyMessage(kind, {tenant, prefix, cursor, metric, search}, page) {
+function emptyMessage(kind, {tenant, prefix, cursor, metric, search}, page, otherKinds) {
+  const others = otherKinds.map(({nouns}) => nouns).join(' and ');
+  if (others) return {title: `No matching ${kind.nouns}`, text: `The search matches only ${others}. Change the type to see them.`};
   if (search && page.cursor) return {title: 'No matching series so far', text: 'Select Next to search further.'};
   if (search && !cursor) return {title: 'No matching series', text: 'The search matches any part of a label or its value.'};
   if (metric && !cursor) return {title: 'No series', text: 'They may have expired or been deleted.'};

@@ -20,11 +20,12 @@ export function setChildren(parent, items, create, update) {
 
 /**
  * Sets the body of a table. A cell is a string or {text, className, render}, and also gets the classes of its column.
- * The optional render(text) returns the nodes that show the text.
+ * The optional render(text) returns the nodes that show the text. A focused link keeps the focus if its row moves.
  */
 export function setRows(table, rows) {
   const columns = [...table.tHead.rows[0].cells].map(header => header.className);
   const createCell = i => i === 0 ? Object.assign(element('th', ''), {scope: 'row'}) : element('td', '');
+  const restoreFocus = rememberFocus(table.tBodies[0]);
   setChildren(table.tBodies[0], rows, () => element('tr', ''), (row, cells) => {
     setChildren(row, cells, createCell, (node, cell, i) => {
       const text = cell.text ?? cell;
@@ -34,6 +35,19 @@ export function setRows(table, rows) {
       node.className = `${columns[i]} ${cell.className ?? ''}`;
     });
   });
+  restoreFocus();
+}
+
+/** Returns a function that gives the focus back to the link in body that has it now. The first cell identifies its row. */
+function rememberFocus(body) {
+  const link = document.activeElement;
+  if (!body.contains(link)) return () => {};
+  const {href} = link, {cellIndex} = link.closest('th, td'), name = link.closest('tr').cells[0].textContent;
+  return () => {
+    const rows = [...body.rows].filter(row => row.cells[0].textContent === name);
+    const links = rows.flatMap(row => row.cells[cellIndex]?.querySelector('a') ?? []);
+    (links.find(one => one.href === href) ?? links[0])?.focus({preventScroll: true});
+  };
 }
 
 /** Returns a cell for setRows that is a link. */
