@@ -124,8 +124,8 @@ func (h *handover) retry(n *e2e.Server, b build) (backup string) {
 	}
 	run(h.t, b.quipu("backup", after, "--server", n.HTTPAddr))
 	compareSnapshots(h.t, "retries with the "+b.name+" build have changed the data",
-		readSnapshot(h.t, after).withoutLastPoints().withoutOffsets(),
-		readSnapshot(h.t, before).withoutLastPoints().withoutOffsets())
+		readSnapshot(h.t, after).withoutLastPoints().withoutNewFields(),
+		readSnapshot(h.t, before).withoutLastPoints().withoutNewFields())
 	return before
 }
 

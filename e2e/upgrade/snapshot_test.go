@@ -124,12 +124,13 @@ func (s snapshot) withoutLastPoints() snapshot {
 	return result
 }
 
-// withoutOffsets omits the records of UTC offsets, and the size and revision of the calendars that hold them. Once the
-// upgrade is finished, a tenant's first write creates its record, even if that write is a retry.
-func (s snapshot) withoutOffsets() snapshot {
+// withoutNewFields omits the fields that version 4 adds to a calendar, and the calendar's size and revision. Once the
+// upgrade is finished, a tenant's first write adds them, even if that write is a retry.
+func (s snapshot) withoutNewFields() snapshot {
 	result := maps.Clone(s)
 	maps.DeleteFunc(result, func(key snapshotKey, _ snapshotValue) bool {
-		return key.Name == naming.CalendarHash && (key.Member == "" || strings.HasPrefix(key.Member, "offsets/"))
+		return key.Name == naming.CalendarHash &&
+			(key.Member == "" || key.Member == "traffic" || strings.HasPrefix(key.Member, "offsets/"))
 	})
 	return result
 }

@@ -2,7 +2,6 @@ package metering
 
 import (
 	"slices"
-	"strconv"
 	"strings"
 
 	"github.com/quipudb/quipu/clients/go/quipu"
@@ -11,6 +10,11 @@ import (
 
 // JobLabel holds the name of the service that a series belongs to.
 const JobLabel = "job"
+
+// OverflowLabel marks a series that has lost labels to a limit, which is Quipu's or an SDK's.
+const OverflowLabel = "otel_metric_overflow"
+
+const countSuffix = "_count"
 
 // otherError replaces the type of an error. It is OpenTelemetry's fallback value for error.type.
 const otherError = "_OTHER"
@@ -21,11 +25,13 @@ const otherError = "_OTHER"
 // A service's requests and errors follow from a few of those labels, which have few values. Overflow
 // series and minute rollups keep only these, so their number does not depend on what visitors send.
 //
-// The dashboard has the same list of metrics in conventions.js. testdata/conventions.json tests both.
+// In each list of labels, the first that has a value applies.
 type Convention struct {
+	Protocol     *Protocol
 	statusLabels []string
-	isStatus     func(value string) bool
 	errorLabel   string // may be empty
+	methodLabels []string
+	routeLabels  []string
 	// since is the ledger version from which its metrics are request metrics, or 0 if they always were.
 	since uint64
 }
@@ -34,74 +40,120 @@ type Convention struct {
 // label of another.
 var (
 	otelHTTP = &Convention{
+		Protocol:     HTTP,
 		statusLabels: []string{"http_response_status_code", "http_status_code"},
-		isStatus:     isHTTPStatus,
 		errorLabel:   "error_type",
+		methodLabels: []string{"http_request_method", "http_method"},
+		routeLabels:  []string{"http_route"},
+	}
+	olderOTelHTTP = &Convention{
+		Protocol:     HTTP,
+		statusLabels: otelHTTP.statusLabels,
+		errorLabel:   otelHTTP.errorLabel,
+		methodLabels: otelHTTP.methodLabels,
+		routeLabels:  []string{"http_route", "http_target"},
 	}
 	otelRPC = &Convention{
+		Protocol:     GRPC,
 		statusLabels: []string{"rpc_status_code", "rpc_response_status_code", "rpc_grpc_status_code"},
-		isStatus:     isGRPCStatus,
 		errorLabel:   "error_type",
+		methodLabels: []string{"rpc_method"},
+		routeLabels:  []string{"rpc_service"},
 	}
 	// See https://github.com/grpc/proposal/blob/master/A66-otel-stats.md.
 	grpcPlugin = &Convention{
+		Protocol:     GRPC,
 		statusLabels: []string{"grpc_status"},
-		isStatus:     isGRPCStatus,
+		methodLabels: []string{"grpc_method"},
 	}
 	micrometer = &Convention{
+		Protocol:     HTTP,
 		statusLabels: []string{"status"},
-		isStatus:     isHTTPStatus,
 		errorLabel:   "exception",
+		methodLabels: []string{"method"},
+		routeLabels:  []string{"uri"},
 	}
 	prometheus = &Convention{
+		Protocol:     HTTP,
 		statusLabels: []string{"code", "status", "status_code"},
-		isStatus:     isHTTPStatus,
+		methodLabels: []string{"method"},
+		routeLabels:  []string{"handler", "route", "path"},
 	}
-	// The packages prometheus-flask-exporter and django-prometheus.
-	pythonMiddleware = &Convention{
+	// The package prometheus-flask-exporter.
+	flask = &Convention{
+		Protocol:     HTTP,
 		statusLabels: []string{"status"},
-		isStatus:     isHTTPStatus,
+		methodLabels: []string{"method"},
+		routeLabels:  []string{"path", "url_rule", "endpoint"},
+		since:        store.MiddlewareVersion,
+	}
+	// The package django-prometheus. Its histogram has no status, and observes a request twice if its view raises an
+	// exception.
+	django = &Convention{
+		Protocol:     HTTP,
+		statusLabels: []string{"status"},
+		methodLabels: []string{"method"},
+		routeLabels:  []string{"view"},
 		since:        store.MiddlewareVersion,
 	}
 )
 
-// requestCounters holds the request metrics that are counters, by their translated names. The translation moves
-// "total" to the end of django_http_responses_total_by_status_view_method.
-var requestCounters = map[string]*Convention{
-	"django_http_responses_by_status_view_method_total": pythonMiddleware,
-	"flask_http_request_total":                          pythonMiddleware,
-	"http_requests_total":                               prometheus,
+// RequestMetric is a histogram of the durations of requests, by its translated name.
+type RequestMetric struct {
+	*Convention
+	Histogram string
+	// UnitMs is the unit of its sum and its bounds, in milliseconds.
+	UnitMs float64
+	// Counter, if not empty, is a request metric that counts the same requests.
+	Counter string
 }
 
-// requestHistograms holds the other request metrics.
-var requestHistograms = map[string]*Convention{
-	"django_http_requests_latency_seconds_by_view_method": pythonMiddleware,
-	"flask_http_request_duration_seconds":                 pythonMiddleware,
-	"grpc_server_call_duration_seconds":                   grpcPlugin,
-	"http_request_duration_seconds":                       prometheus,
-	"http_server_request_duration_seconds":                otelHTTP,
-	"http_server_request_duration_milliseconds":           otelHTTP,
-	"http_server_duration_seconds":                        otelHTTP,
-	"http_server_duration_milliseconds":                   otelHTTP,
-	"http_server_requests_seconds":                        micrometer,
-	"http_server_requests_milliseconds":                   micrometer,
-	"rpc_server_call_duration_seconds":                    otelRPC,
-	"rpc_server_call_duration_milliseconds":               otelRPC,
-	"rpc_server_duration_seconds":                         otelRPC,
-	"rpc_server_duration_milliseconds":                    otelRPC,
+// RequestMetrics lists the request metrics, in the order in which they are preferred if a service sends several.
+var RequestMetrics = []*RequestMetric{
+	{otelHTTP, "http_server_request_duration_seconds", 1000, ""},
+	{otelHTTP, "http_server_request_duration_milliseconds", 1, ""},
+	{olderOTelHTTP, "http_server_duration_milliseconds", 1, ""},
+	{olderOTelHTTP, "http_server_duration_seconds", 1000, ""},
+	{micrometer, "http_server_requests_milliseconds", 1, ""},
+	{micrometer, "http_server_requests_seconds", 1000, ""},
+	{prometheus, "http_request_duration_seconds", 1000, "http_requests_total"},
+	{flask, "flask_http_request_duration_seconds", 1000, "flask_http_request_total"},
+	// The translation moves "total" to the end of django_http_responses_total_by_status_view_method.
+	{
+		django, "django_http_requests_latency_seconds_by_view_method", 1000,
+		"django_http_responses_by_status_view_method_total",
+	},
+	{otelRPC, "rpc_server_call_duration_seconds", 1000, ""},
+	{otelRPC, "rpc_server_call_duration_milliseconds", 1, ""},
+	{otelRPC, "rpc_server_duration_milliseconds", 1, ""},
+	{otelRPC, "rpc_server_duration_seconds", 1000, ""},
+	{grpcPlugin, "grpc_server_call_duration_seconds", 1000, ""},
 }
+
+// Count returns the metric of the histogram's counts.
+func (m *RequestMetric) Count() string { return m.Histogram + countSuffix }
+
+// Sum returns the metric of the histogram's sums.
+func (m *RequestMetric) Sum() string { return m.Histogram + "_sum" }
+
+// Buckets returns the metric of the histogram's buckets.
+func (m *RequestMetric) Buckets() string { return m.Histogram + bucketSuffix }
+
+// conventions has the conventions of the counters, counts and sums of RequestMetrics.
+var conventions = func() map[string]*Convention {
+	byName := make(map[string]*Convention)
+	for _, m := range RequestMetrics {
+		byName[m.Count()], byName[m.Sum()] = m.Convention, m.Convention
+		if m.Counter != "" {
+			byName[m.Counter] = m.Convention
+		}
+	}
+	return byName
+}()
 
 // ConventionOf returns the convention of a request metric's count or sum, such as
 // "http_server_request_duration_seconds_count". It returns nil if metric is anything else at that ledger version.
-func ConventionOf(metric string, version uint64) *Convention {
-	c := requestCounters[metric]
-	for _, suffix := range []string{"_count", "_sum"} {
-		if histogram, ok := strings.CutSuffix(metric, suffix); ok {
-			c = requestHistograms[histogram]
-		}
-	}
-	return c.at(version)
-}
+func ConventionOf(metric string, version uint64) *Convention { return conventions[metric].at(version) }
 
 // at returns c if it applies at a ledger version, and otherwise nil. c may be nil.
 func (c *Convention) at(version uint64) *Convention {
@@ -137,7 +189,7 @@ func (c *Convention) ReduceValue(l quipu.Label) string {
 	switch {
 	case l.Name == JobLabel:
 		return l.Value
-	case slices.Contains(c.statusLabels, l.Name) && c.isStatus(l.Value):
+	case slices.Contains(c.statusLabels, l.Name) && c.Protocol.parseStatus(l.Value) != "":
 		return l.Value
 	case l.Name == c.errorLabel && isError(l.Value):
 		return otherError
@@ -147,30 +199,6 @@ func (c *Convention) ReduceValue(l quipu.Label) string {
 
 // isError reports whether an error label names an error. Micrometer sets it for every request.
 func isError(value string) bool { return value != "" && !strings.EqualFold(value, "none") }
-
-// isHTTPStatus accepts a code, or a class of codes such as 5xx.
-func isHTTPStatus(value string) bool {
-	if class, ok := strings.CutSuffix(value, "xx"); ok {
-		value = class + "00"
-	}
-	code, err := strconv.Atoi(value)
-	return err == nil && len(value) == 3 && code >= 100
-}
-
-// isGRPCStatus accepts the number or the name of a code in https://grpc.io/docs/guides/status-codes/.
-// Libraries spell a name as NOT_FOUND, NotFound or not_found.
-func isGRPCStatus(value string) bool {
-	switch strings.ToUpper(strings.ReplaceAll(value, "_", "")) {
-	case "OK", "CANCELLED", "CANCELED", "UNKNOWN", "INVALIDARGUMENT", "DEADLINEEXCEEDED", //nolint:misspell // gRPC's name
-		"NOTFOUND", "ALREADYEXISTS", "PERMISSIONDENIED", "RESOURCEEXHAUSTED", "FAILEDPRECONDITION",
-		"ABORTED", "OUTOFRANGE", "UNIMPLEMENTED", "INTERNAL", "UNAVAILABLE", "DATALOSS",
-		"UNAUTHENTICATED":
-		return true
-	}
-	const maxCode = 16
-	code, err := strconv.ParseUint(value, 10, 8)
-	return err == nil && len(value) <= 2 && code <= maxCode
-}
 
 // MinuteSeries returns the series whose minute rollups include the given canonical series. If that
 // is not the count or sum of a request metric at the ledger version, it has no minute rollups, and the result is "".
@@ -198,7 +226,7 @@ const (
 // IsRequestBuckets reports whether metric is that of a request metric's buckets at a ledger version.
 func IsRequestBuckets(metric string, version uint64) bool {
 	histogram, ok := strings.CutSuffix(metric, bucketSuffix)
-	return ok && requestHistograms[histogram].at(version) != nil
+	return ok && ConventionOf(histogram+countSuffix, version) != nil
 }
 
 // BucketSeries returns the canonical series whose rollups count a bucket of a histogram. service is

@@ -11,13 +11,16 @@ import (
 	"github.com/quipudb/quipu/internal/store"
 )
 
-// TestConventions shares its cases with the dashboard, which checks that they keep their outcome.
+// TestConventions checks that a series has the same outcome in its minutes, which have fewer labels.
 func TestConventions(t *testing.T) {
 	var groups []struct {
 		Metrics []string
 		Counter string
-		Since   uint64                                        // the ledger version that added the metrics
-		Cases   []struct{ Labels, Reduced map[string]string } // Reduced is nil if nothing changes
+		Since   uint64 // the ledger version that added the metrics
+		Cases   []struct {
+			Labels, Reduced map[string]string // Reduced is nil if nothing changes
+			Outcome         Outcome
+		}
 	}
 	data, err := os.ReadFile("testdata/conventions.json")
 	if err != nil {
@@ -26,13 +29,20 @@ func TestConventions(t *testing.T) {
 	if err := json.Unmarshal(data, &groups); err != nil {
 		t.Fatal(err)
 	}
-	untested := maps.Clone(requestHistograms)
-	maps.Copy(untested, requestCounters)
+	untested := maps.Clone(conventions)
 	for _, g := range groups {
 		delete(untested, g.Counter)
 		for _, metric := range g.Metrics {
-			delete(untested, metric)
+			delete(untested, metric+"_count")
+			delete(untested, metric+"_sum")
 			for _, c := range g.Cases {
+				series := seriesOf(metric+"_count", c.Labels)
+				for _, name := range []string{series, MinuteSeries(series, g.Since)} {
+					_, labels, _ := quipu.ParseSeries(name)
+					if got := ConventionOf(metric+"_count", g.Since).Describe(labels).Outcome; got != c.Outcome {
+						t.Errorf("%s has the outcome %s, want %s", name, got, c.Outcome)
+					}
+				}
 				checkMinuteSeries(t, metric+"_count", g.Since, c.Labels, c.Reduced)
 				if g.Counter != "" {
 					checkMinuteSeries(t, g.Counter, g.Since, c.Labels, c.Reduced)

@@ -36,12 +36,13 @@ func (a *meteringAPI) routes() []route {
 	sharer := usage.NewSharer(recorder, cfg.Backend)
 	quotas := quota.NewService(e.backend, &cfg.Metering, recorder)
 	quotas.OnIdle = a.archiver.Start
+	reports := usageAPI{executor: e, metering: &cfg.Metering, events: sharer, rejected: a.rejected}
 	return slices.Concat(
-		usageAPI{executor: e, metering: &cfg.Metering, events: sharer, rejected: a.rejected}.routes(),
+		reports.routes(),
 		quotaAPI{executor: e, quotas: quotas, rejected: a.rejected}.routes(),
 		scrapeAPI{executor: e, markers: cfg.Backend}.routes(),
 		otlpAPI{receiver: a.otlp, limits: cfg.Limits, gate: e.gate}.routes(),
-		serviceAPI{executor: e}.routes(),
+		serviceAPI{executor: e, newReporter: reports.newReporter}.routes(),
 	)
 }
 

@@ -3,6 +3,7 @@ package httpapi
 import (
 	"fmt"
 	"net/http"
+	"path"
 	"reflect"
 	"regexp"
 	"slices"
@@ -142,6 +143,9 @@ func schemaName(t reflect.Type, _ string) string {
 		t = t.Elem()
 	}
 	name := strings.TrimSuffix(t.Name(), "JSON")
+	if path.Base(t.PkgPath()) == "traffic" { // its names rely on their package
+		return "Traffic" + name
+	}
 	return strings.ToUpper(name[:1]) + name[1:]
 }
 

@@ -34,6 +34,8 @@ func TestEveryQueryParameter(t *testing.T) {
 			switch q.name {
 			case "prefix", "cursor":
 				want, wantText = http.StatusOK, ""
+			case "job": // it selects the senders without a name
+				wantText = "step is required"
 			case "cluster":
 				want, wantText = http.StatusServiceUnavailable, "another cluster"
 			}

@@ -31,8 +31,13 @@ func (b *batch) addHistory(p *point, d destination) {
 			continue
 		}
 		b.tally.AddHistory(p.seriesName(s, d), at, increment)
-		if p.metric.convention != nil && !p.catchUp {
-			b.tally.AddToMinute(p.minuteSeries(s, d), at, increment)
+		if p.metric.convention == nil {
+			continue
+		}
+		series := p.requestSeries(s, d)
+		b.tally.AddToService(&series, at, increment)
+		if !p.catchUp {
+			b.tally.AddToMinutes(&series, at, increment)
 		}
 	}
 	if p.metric.convention == nil {
@@ -51,12 +56,13 @@ func (b *batch) addHistory(p *point, d destination) {
 	})
 }
 
-// minuteSeries returns metering.MinuteSeries of the name of s at a destination, without parsing that name.
-func (p *point) minuteSeries(s *sample, d destination) string {
+// requestSeries describes the series of s at a destination, without parsing its name.
+func (p *point) requestSeries(s *sample, d destination) metering.RequestSeries {
+	name := p.seriesName(s, d)
 	if d == metricOverflow {
-		return p.metric.name + s.suffix
+		return metering.RequestSeries{Name: name, Reduced: p.metric.name + s.suffix}
 	}
-	return p.metric.name + s.suffix + p.minuteLabels
+	return metering.RequestSeries{Name: name, Reduced: p.metric.name + s.suffix + p.minuteLabels, Service: p.service}
 }
 
 // bucketIncrements calls add for each bucket of a request metric that has new observations in b.changes. n is the
@@ -112,12 +118,35 @@ func bucketHistoryBytes(tenant string, p *point) int {
 	const boundBytes = 56 // the suffix and the label le
 	size := (2*buckets + 1) * (withOptions + len(tenant) + len(p.metric.name) + len(p.service) + boundBytes + longerName)
 	// With hundreds of buckets and very long names, the point might not fit in a group. Its counts matter more.
-	const otherOps = 32
+	const otherOps = 56
 	if size+(maxSamples+otherOps)*(withOptions+len(tenant)+quipu.MaxNameBytes+longerName) > groupBytes {
 		return 0
 	}
 	return size
 }
+
+// serviceHistoryBytes bounds the encoded size of the operations on the minutes, hours and days of the service and status
+// of the last of points. It is 0 if a recent point has the same ones, which is usual because there are few statuses.
+func serviceHistoryBytes(tenant string, points []point) int {
+	const recent = 16
+	p := &points[len(points)-1]
+	if p.metric.convention == nil {
+		return 0
+	}
+	for i := max(len(points)-1-recent, 0); i < len(points)-1; i++ {
+		if o := &points[i]; o.metric == p.metric && o.minuteLabels == p.minuteLabels &&
+			o.time/int64(time.Minute) == p.time/int64(time.Minute) {
+			return 0
+		}
+	}
+	// The points that share them can have any destination. One more operation holds the minutes of their series.
+	const ops = firstBucketSample * (int(destinationCount)*(rollupsPerSeries+1) + 1)
+	return ops * (withOptions + len(tenant) + len(p.metric.name) + len(countSuffix) + len(p.minuteLabels) + 2*longerName)
+}
+
+// anySeries follows a metric in batch.full if the minutes of one of its series are full. The commit does not say which.
+// It takes huge negative sums, because the series' hour is otherwise full first.
+const anySeries = "{*}"
 
 // hasFullRollup reports whether a commit has failed because a rollup that p changes would exceed 64 bits.
 func (b *batch) hasFullRollup(p *point, d destination) (full bool) {
@@ -126,7 +155,10 @@ func (b *batch) hasFullRollup(p *point, d destination) (full bool) {
 	}
 	for i := 0; i < len(p.samples) && hasHistory(i); i++ {
 		s := &p.samples[i]
-		full = full || p.has(i) && (b.full[p.seriesName(s, d)] || p.metric.convention != nil && b.full[p.minuteSeries(s, d)])
+		if p.has(i) {
+			full = full || b.full[p.seriesName(s, d)] || b.full[p.metric.name+s.suffix+anySeries] ||
+				p.metric.convention != nil && b.full[p.requestSeries(s, d).Reduced]
+		}
 	}
 	b.bucketIncrements(p, func(series string, _ int64) { full = full || b.full[series] })
 	return full

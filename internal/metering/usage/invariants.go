@@ -104,7 +104,7 @@ func (r *request) checkAmounts(g *group, events []int) {
 		case op.Kind != store.OpAdd:
 		case !naming.IsHidden(op.Name):
 			add(counter{series: op.Name}, op.Value, -1)
-		case isRollup && slices.Contains(steps, rollup.Step):
+		case isRollup && !rollup.OfService && slices.Contains(steps, rollup.Step):
 			add(counter{rollup.Metric + rollup.Labels, rollup.Step, rollup.Start}, op.Value, -1)
 		}
 	}

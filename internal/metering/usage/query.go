@@ -41,6 +41,8 @@ type Query struct {
 	typ      store.NameType // TypeNone to use the type of the metric's history
 	step     metering.Step
 	from, to bound
+	// ofServices selects the rollups of services instead of those of series.
+	ofServices bool
 
 	subject string // if not empty, only this subject's events count
 	filters metering.LabelFilter

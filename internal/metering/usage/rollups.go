@@ -75,6 +75,7 @@ func (b *builder) newDayIterator(s span) *dayIterator {
 	for _, parent := range s.storedParents() {
 		req := store.ListRequest{Target: store.ListHiddenNames}
 		first := metering.Rollup{Metric: q.metric, Type: q.typ, Step: s.step, Parent: parent, Subject: q.subject}
+		first.OfService = q.ofServices
 		if q.allSubjects() {
 			const smallestSubject = " "
 			first.Subject = max(q.cursor.Subject, smallestSubject)
@@ -147,6 +148,7 @@ type hourIterator struct {
 func (b *builder) newHourIterator(spans []span) *hourIterator {
 	s := &spans[0]
 	first := metering.Rollup{Metric: b.query.metric, Type: b.query.typ, Step: s.step, Parent: s.parent.Add(-day / 2)}
+	first.OfService = b.query.ofServices
 	req := store.ListRequest{
 		Target: store.ListHiddenNames, Tenant: b.Tenant, Prefix: first.StepPrefix(), After: first.ParentPrefix(),
 		Limit: limit.ListPage,

@@ -228,6 +228,8 @@ func routeCases() []Case {
 		get("scrapeQuotas", tenantPath+"/metrics/quotas"),
 		get("scrapeTenant", tenantPath+"/metrics?max_idle=1h"), export("", limit.BatchOps, http.StatusOK),
 		{Operation: "exportMetricsGRPC", Encode: exportGRPC}, get("listServices", tenantPath+"/services"+page),
+		get("listServices", tenantPath+"/services?at=now").variant("state"),
+		get("listServices", tenantPath+"/services?step=hour&job=&by=route,node").variant("routes"),
 
 		get("listNodes", "/v1/nodes"), get("getClock", "/v1/clock"), get("backup", "/v1/backup"),
 		get("status", "/v1/status"), get("getToken", "/v1/token"),

@@ -1,0 +1,128 @@
+package traffic
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"github.com/quipudb/quipu/internal/limit"
+	"github.com/quipudb/quipu/internal/metering"
+	"github.com/quipudb/quipu/internal/metering/otlp"
+	"github.com/quipudb/quipu/internal/metering/usage"
+)
+
+// State says what is wrong with a service at the time of the parameter at. It is empty once those minutes have expired.
+type State struct {
+	Failure
+	FailingRoute string    `json:"failingRoute,omitzero" doc:"The failing route with the highest share of errors."`
+	MayBeFailing bool      `json:"mayBeFailing,omitzero" doc:"True if it would be failing if its unknown outcomes were errors."`
+	SilentSince  time.Time `json:"silentSince,omitzero" doc:"The minute of its last point, if none came in the five minutes after it."`
+	CatchingUp   bool      `json:"catchingUp,omitzero" doc:"True from a catch-up until the end of the next minute."`
+}
+
+// serviceState is a State, with the facts that other figures need.
+type serviceState struct {
+	State
+	routes, nodes map[string]Failure // those that are failing
+	earlier       []*reading         // the counts of the stored minutes
+	lastCatchUp   time.Time
+}
+
+// planState sets b.at, and b.span to the minutes that are "now" then. If they have expired, it selects their hours.
+func (b *builder) planState() {
+	b.at = b.minute(b.Now)
+	if at := b.query.at; !at.IsZero() && at.Before(b.at) {
+		b.at = b.minute(at)
+	}
+	b.span = usage.Range{Step: metering.Minute, From: b.at.Add(-nowMinutes * time.Minute), To: b.at.Add(time.Minute)}
+	switch {
+	case b.isOpenEnded():
+		b.span.To = b.span.To.Add(limit.MaxClockSkew)
+	case b.at.Add(-repeatMinutes * time.Minute).Before(b.oldestMinute()):
+		b.span.Step = metering.Hour
+		b.span.From, _ = metering.Hour.Period(b.span.From, b.Location)
+		_, b.span.To = metering.Hour.Period(b.at, b.Location)
+	}
+}
+
+// readStates returns the state of each selected service that has requests or a record, if the query asks for states.
+func (b *builder) readStates(ctx context.Context, current readings) (map[serviceKey]*serviceState, error) {
+	states := make(map[serviceKey]*serviceState)
+	for key := range current {
+		if err := b.use(rowBytes + textFactor*len(key.job)); err != nil {
+			return nil, err
+		}
+	}
+	if !b.query.hasState {
+		return states, nil
+	}
+	for key := range current {
+		states[key] = new(serviceState)
+	}
+	if b.span.Step != metering.Minute {
+		return states, nil
+	}
+	stored := usage.Range{Step: metering.Minute, From: b.oldestMinute(), To: b.span.To}
+	earlier, err := b.read(ctx, stored, counts)
+	if err != nil {
+		return nil, err
+	}
+	if err := b.addRecords(ctx, states); err != nil {
+		return nil, err
+	}
+	for key, s := range states {
+		s.earlier = earlier[key]
+		if err := b.findFailures(ctx, key.job, s); err != nil {
+			return nil, err
+		}
+	}
+	return states, nil
+}
+
+// addRecords adds what the records of services say, which is when they have last sent anything.
+func (b *builder) addRecords(ctx context.Context, states map[serviceKey]*serviceState) error {
+	protocols, err := b.readProtocols(ctx)
+	for after, more := "", true; more && err == nil; more = after != "" {
+		var records []otlp.Service
+		records, after, err = otlp.ListServices(ctx, b.Reader, b.Tenant, after, limit.ListPage)
+		for _, record := range records {
+			for _, protocol := range []*metering.Protocol{metering.HTTP, metering.GRPC} {
+				key := serviceKey{record.Job, protocol}
+				if states[key] == nil && b.query.selects(key) && protocols(key) && err == nil {
+					states[key], err = new(serviceState), b.use(rowBytes+textFactor*len(key.job))
+				}
+				if s := states[key]; s != nil {
+					b.applyRecord(s, record)
+				}
+			}
+		}
+	}
+	return err
+}
+
+func (b *builder) applyRecord(s *serviceState, record otlp.Service) {
+	if record.LastPoint.Before(b.span.From) {
+		s.SilentSince = record.LastPoint.In(b.Location)
+	}
+	if !record.LastCatchUp.After(b.at) {
+		s.lastCatchUp = record.LastCatchUp
+		s.CatchingUp = b.at.Sub(s.lastCatchUp) <= time.Minute
+	}
+}
+
+// readProtocols returns a function that reports whether a job with a record has had requests of a protocol.
+func (b *builder) readProtocols(ctx context.Context) (func(serviceKey) bool, error) {
+	isRPC := func(m *metering.RequestMetric) bool { return m.Protocol == metering.GRPC }
+	if b.query.protocol == "" && !slices.ContainsFunc(b.metrics, isRPC) { // true for most tenants
+		return func(key serviceKey) bool { return key.protocol == metering.HTTP && len(b.metrics) > 0 }, nil
+	}
+	retained, err := b.ParseRange(metering.Day, nil)
+	if err != nil {
+		return nil, err
+	}
+	if first, _ := metering.Day.Period(b.Now.Add(-limit.ServiceRetention), b.Location); first.After(retained.From) {
+		retained.From = first
+	}
+	days, err := b.read(ctx, retained, counts)
+	return func(key serviceKey) bool { return len(days[key]) > 0 }, err
+}
