@@ -22,88 +22,88 @@ func TestDashboardDiagnosis(t *testing.T) {
 		return httpPoint{service: service, route: route, status: status, count: count, sum: float64(count) * ms}
 	}
 
-	olderRPC.export(s, at(-26*60), point("gone too", "Get", "0", 5, 10))
-	advance(-25 * 60)
-	olderOTel.export(s, at(-25*60), point("gone", "/", "200", 5, 10))
+	olderRPC.export(s, at(-26*60), point("gone", "Get", "0", 5, 10))
+	olderOTel.export(s, at(-26*60), point("gone", "/", "200", 5, 10))
+	advance(-24 * 60)
+	olderOTel.export(s, at(-24*60), point("tired", "/", "200", 600, 100))
 	advance(0)
 	olderOTel.export(s, at(-180), point("shop", "/earlier", "500", 5000, 10))
-	for hour, ms := range []float64{400, 400, 400, 400, 400, 100, 100} {
-		olderOTel.export(s, at(-60*hour), point("tired", "/", "200", 600, ms))
-	}
-	for minute := -45; minute <= 0; minute += 3 {
-		ms := 700.0
-		if minute < -35 {
-			ms = 30
+	serveMinute := func(minute int) {
+		points := []httpPoint{
+			point("tired", "/", "200", 600, 400), point("quiet", "/", "200", 1, 20), point("busy", "/", "200", 9000, 10),
+			point("shop", "/earlier", "200", 100, 10), point("shop", "/refund", "200", 3, 10),
+			point("shop", "/recovered", "200", 100, 10),
 		}
-		olderOTel.export(s, at(minute), point("new", "/", "200", 60, ms))
+		add := func(condition bool, p httpPoint) {
+			if condition {
+				points = append(points, p)
+			}
+		}
+		add(minute >= -30 && minute%3 == 0, point("shop", "/refund", "500", 1, 10))
+		add(minute >= -40 && minute < -30, point("shop", "/recovered", "500", 100, 10))
+		add(minute >= -23, point("busy", "/export", "500", 1, 10))
+		add(minute == -1, point("tired", "/", "500", 1, 400))
+		add(minute == -1, point("quiet", "/report", "200", 1, 30_000))
+		add(minute >= -25 && minute < -14, point("new", "/", "200", 60, 30))
+		add(minute >= -14, point("new", "/", "200", 60, 600))
+		olderOTel.export(s, at(minute), points...)
 	}
-	points := []httpPoint{
-		point("shop", "/earlier", "200", 100, 10), point("shop", "/now", "200", 9000, 10),
-		point("shop", "/now", "500", 1000, 10), point("wide", "/quiet", "500", 2, 10),
-		point("down", "/", "500", 9996, 10), point("down", "/", "200", 4, 10),
+	for minute := -65; minute <= 0; minute++ {
+		serveMinute(minute)
 	}
-	for i := range 230 {
-		points = append(points, point("wide", fmt.Sprint("/", i), "200", 100, 10))
-	}
-	olderOTel.export(s, now, points...)
 
-	b := openTab(t, "http://"+s.HTTPAddr, "#services", readback+"|status of (400|409)")
-	const statuses = `rows('#services').map(row => row[0] + '|' + row[1])`
-	b.wait(statuses, toJSON([]string{
-		"down|Failing", "shop|Failing", "new|Slow", "tired|Slow",
-		"gone|No data for 25 h", "gone too (gRPC)|No data for 26 h", "wide|",
-	}))
-	b.wait(`[rows('#services')[0][4], text('#silence').includes('after a restart')]`, `["99.96%",true]`)
-
-	// A permalink keeps the times and the order.
-	unsorted := b.run(`$('#permalink').hash`)
-	b.click("#services th:nth-child(3) button")
-	const table = `rows('#services').map(row => [row[0], row[2], row[9]].join('|')).slice(0, 3)`
-	const sorted = `["wide|23,002|0.00869%","shop|15,100|9.9%","down|10,000|99.96%"]`
-	b.wait(table, sorted)
+	b := openTab(t, "http://"+s.HTTPAddr, "#services", readback+"|status of 400")
+	const statuses = `rows('#services').map(row => [row[0], row[1], row[11]].join('|'))`
+	incident := toJSON([]string{
+		"shop|Failing: /refund|×1.0 –", "busy|Failing: /export|×1.0 –", "new||×2.1 –",
+		"gone|No data for 26 h|–", "gone (gRPC)|No data for 26 h|–", "quiet||–", "tired||×1.0 –",
+	})
+	b.wait(statuses, incident)
+	b.wait(`[text('#services tr:has(.slow) th'), text('#silence').includes('after a restart')]`, `["new",true]`)
+	b.checkLayouts("diagnosis")
 	permalink := b.run(`$('#permalink').hash`)
+	b.choose("#compare", "yesterday")
+	b.wait(`[text('#services tr:has(.slow) th'), text('#services .slow')]`, `["tired","×4.0 –"]`)
 
 	followService(b, "gone")
-	b.wait(`[document.title, text('#service-status')]`, `["gone · Services · Quipu","No data for 25 h"]`)
-	followService(b, "wide")
-	b.wait(`[rows('#routes')[0][0], rows('#routes').at(-1)[0]]`, `["/quiet","(31 other routes)"]`)
+	b.wait(`[document.title, text('#service-status')]`, `["gone · Services · Quipu","No data for 26 h"]`)
+	followService(b, "busy")
+	b.wait(`text('#service-status')`, "Failing since 22:27 · /export")
 	followService(b, "shop")
-	const failing = `text('#routes tr:has(.failing) th, #route-list .breakdown-range')`
-	b.wait(failing, "Since 2030-03-30 23:00 · Recent: since 2030-03-31 22:00|/now")
-	b.wait(`rows('#routes').map(row => [row[0], row[3], row[7]])`, `[["/now","10%","10%"],["/earlier","98%","0%"]]`)
+	const routes = `[text('#routes tr:has(.failing) th'), ...rows('#routes').map(row => row[0] + '|' + row[9])]`
+	b.wait(routes, `["/refund","/refund|since 22:20","/earlier|–","/recovered|last at 22:19"]`)
+	b.run(`all('#routes a').find(link => link.textContent === '/recovered').click()`)
+	b.wait(`text('#route-name, #requests-title')`, "/recovered|Requests per minute")
 	b.checkLayouts("routes")
+	b.choose("#charts", "range")
+	checkBars(b, "#requests-chart", 1500, 6100)
 
-	// A second read tells that the first route has recovered within the hour, and that another one fails.
-	olderOTel.export(s, at(2), point("shop", "/now", "200", 100, 10), point("shop", "/earlier", "500", 7, 10))
-	advance(2)
-	b.wait(`rows('#routes').map(row => [row[0], row[5], row[7]])`, `[["/earlier","7","100%"],["/now","100","0%"]]`)
-	b.click("#permalink")
-	b.wait(failing, "2030-03-30 23:00 to 2030-03-31 23:00 · Recent: 2030-03-31 22:00 to 2030-03-31 23:00"+
-		" · ▲ was failing when the link was made|/earlier")
-	b.wait(`all('#live, #all-services').map(link => link.hash.includes('failing'))`, "[false,false]")
+	// The route stays marked between its errors.
+	for minute := 1; minute <= 3; minute++ {
+		advance(minute)
+		b.wait(`$('#permalink').hash.includes('`+fmt.Sprint("22%3A", 50+minute)+`')`, "true")
+		b.wait(`text('#routes tr:has(.failing) th')`, "/refund")
+		serveMinute(minute)
+	}
 
-	// In the next month, the link has its minutes at first, and later its hour.
-	advance(80)
-	olderOTel.export(s, at(80), point("down", "/", "200", 50_000, 10))
+	// In the next month, the link has its minutes at first, and later only its hour. Another failure began meanwhile.
+	advance(40)
+	olderOTel.export(s, at(8), point("tired", "/", "500", 50_000, 10))
 	b.run(`location.hash = ` + toJSON(permalink))
-	b.wait(table, `["wide|23,002|0.00869%","shop|15,207|9.9%","down|10,000|99.96%"]`)
+	b.wait(statuses+`.slice(0, 3)`, `["shop|Failing: /refund|×1.0 –","busy|Failing: /export|×1.0 –","new||×2.1 –"]`)
 	const times = "2030-03-30 23:00 to 2030-03-31 23:00 · UTC · “Then” is "
-	b.wait(`text('#report-range').replace(/22:[45]\d/g, 'T')`, times+"2030-03-31 T to 2030-03-31 T")
-	advance(300)
-	b.wait(`text('#report-range')`, times+"2030-03-31 22:00 to 2030-03-31 23:00, because the minutes have expired")
-	b.wait(`rows('#services').slice(0, 3).map(row => row[0] + '|' + row[1])`, `["wide|","shop|Failing","down|Failing"]`)
+	b.wait(`text('#report-range')`, times+"2030-03-31 22:45 to 2030-03-31 22:51")
+	advance(120)
+	b.wait(`text('#report-range')`,
+		times+"2030-03-31 22:00 to 2030-03-31 23:00. Its minutes have expired, so nothing is marked")
+	b.wait(`[rows('#services').length, all('#report :is(.failing, .slow, .bad, .status.warning)').length]`, "[5,0]")
 	b.checkLayouts("permalink")
-	olderOTel.export(s, at(300), point("gone", "/", "200", 1, 10))
-	b.run(`location.hash = ` + toJSON(unsorted))
-	b.wait(`text('#services tbody th')`, "down|shop|new|tired|gone|gone too (gRPC)|wide")
-	b.run(`location.hash = ` + toJSON(permalink))
-	b.wait(`text('#services [aria-sort=descending]')`, "Requests")
 
 	// The counts of one service add up to more than a report can hold.
-	olderOTel.export(s, at(300), point("absurd", "/a", "200", 9e18, 0))
-	olderOTel.export(s, at(299), point("absurd", "/b", "200", 9e18, 0))
+	olderOTel.export(s, at(120), point("absurd", "/a", "200", 9e18, 0))
+	olderOTel.export(s, at(119), point("absurd", "/b", "200", 9e18, 0))
 	b.click("#live")
-	b.wait(`rows('#services').slice(0, 2).map(row => row[0] + '|' + row[2])`,
-		`["absurd|18,000,000,000,000,000,000","down|60,000"]`)
-	followService(b, "absurd")
+	b.wait(`rows('#services').filter(row => ['absurd', 'new'].includes(row[0])).map(row => row[0] + '|' + row[2]).sort()`,
+		`["absurd|–","new|1,740"]`)
+	b.wait(`text('#warning-summary')`, "Some figures may be incomplete, because of too large values")
 }

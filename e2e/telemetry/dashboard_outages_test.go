@@ -125,23 +125,25 @@ func testDashboardOutages(t *testing.T) {
 	b.wait(`/^No data for (8|9|1\d) min$/.test(rows('#services')[1]?.[1])`, "true")
 	const withoutNumbers = `rows('#services').map(row => row[0] + '|' + row[1].replace(/\d+/, 'N'))`
 	b.wait(withoutNumbers, toJSON([]string{
-		"payments|Failing", "checkout|No data for N min", "search|Slow", "catalog|", "admin|",
+		"payments|Failing: /pay", "checkout|No data for N min", "search|", "catalog|", "admin|",
 	}))
 	// The requests per second, the error rate, the mean latency and its percentile.
-	const current = `rows('#services').map(row => [parseFloat(row[7]) || row[7], ...row.slice(9)].join('|'))`
+	const current = `rows('#services').map(row => [parseFloat(row[7]) || row[7], ...row.slice(8, 11)].join('|'))`
 	b.wait(current, toJSON([]string{
 		"20|25%|20 ms|≤ 25 ms", "–|–|–|–", "1|0%|4 s|≤ 5 s", "10|0%|8 ms|≤ 10 ms", "0|–|–|–",
 	}))
 	b.wait(`rows('#services')[3].slice(2, 4)`, `["57,600","6,000"]`) // the totals include the catch-up
+	b.wait(`text('#services tr:has(.slow) th')`, "search")
 	b.checkLayouts("outages")
 
 	followService(b, "payments")
-	b.wait(`text('#service-status, #current-error-rate, #total-error-rate')`, "Failing|25%|3.65%")
+	b.wait(`text('#service-status, #current-error-rate, #total-error-rate').replace(/\d\d:\d\d/, 'T')`,
+		"Failing since T · /pay|25%|3.65%")
 	waitForRows(b, "#routes", "/pay|28,800|4,200|14.6%|20 ms", "/cards|86,400|0|0%|20 ms")
 	b.checkLayouts("failing-service")
 
 	followService(b, "search")
-	b.wait(`text('#service-status, #current-percentile, #total-percentile')`, "Slow|≤ 5 s|≤ 25 ms")
+	b.wait(`text('#service-status, #current-percentile, #total-percentile')`, "|≤ 5 s|≤ 25 ms")
 	b.choose("#range", "7d") // days have no buckets
-	b.wait(`text('#service-status, #current-percentile, #total-percentile')`, "Slow|≤ 5 s|–")
+	b.wait(`text('#service-status, #current-percentile, #total-percentile')`, "|≤ 5 s|–")
 }

@@ -154,21 +154,23 @@ func testDashboardServices(t *testing.T) {
 		`["spring","Some figures may be incomplete, because of unknown outcomes",0]`)
 	b.click("#warning-summary")
 	b.wait(`all('#warnings p a').map(link => link.hash)`, `["#unknown-outcomes"]`)
-	b.wait(`text('#report-range').endsWith('several metrics report them: 8 of the requests')`, "true")
+	b.wait(`text('#report-range').endsWith('Requests that several metrics report count once')`, "true")
 	b.checkLayouts("services")
 	for _, name := range []string{"(no service name)", "dup", "spring", "python"} {
 		followService(b, name)
 	}
+	since := "since " + now.UTC().Format("15:04")
 	b.wait(`[rows('#routes'), rows('#hosts')]`,
-		`[[["/items/{id}","10","10","100%","7 ms","10","10","100%","7 ms","500: 10"]],[]]`)
+		`[[["/items/{id}","10","10","100%","7 ms","10","10","100%","7 ms","`+since+`","500: 10"]],[]]`)
 
 	points := []httpPoint{{service: "dup", route: "/", status: "200", count: 1}} // its conventions now disagree
-	for i := range 250 {
+	for i := range 550 {
 		points = append(points, httpPoint{service: "wide", route: fmt.Sprint("/", i), status: "200", count: 1, sum: 1})
 	}
 	olderOTel.export(s, now, points...)
-	followService(b, "wide")
-	b.wait(`rows('#routes').slice(200)`, `[["(50 other routes)","50","0","0%","1 ms","50","0","0%","1 ms","200: 50"]]`)
+	b.run(`location.hash = '#services?tenant=default&service=wide'`)
+	b.wait(`[rows('#routes').length, text('#total-requests, #route-list .breakdown-note')]`,
+		`[500,"550|These are the first 500 of 550."]`)
 
 	for _, name := range []string{"__proto__", " <img src=x onerror=alert(1)>,\"\\%2F&a=b#\u202e"} {
 		currentOTel.export(s, now, httpPoint{service: name, route: name, host: name, status: "200", count: 1})
@@ -179,14 +181,16 @@ func testDashboardServices(t *testing.T) {
 	// The name of this series is too long, so it goes to the overflow series.
 	currentOTel.export(s, now, httpPoint{service: "dup", route: strings.Repeat("/", 600), status: "500", count: 3})
 	followService(b, "dup")
-	b.wait(`/counts 11 .3 failed.*removed the routes and nodes from 3 /.test(text('#warnings'))`, "true")
+	b.wait(`/omits 17 requests .0 failed.*removed the routes and nodes from 3 /.test(text('#warnings'))`, "true")
+	b.wait(`text('#total-requests, #total-errors')`, "11|3")
 
-	// The sum of these durations overflows.
+	// The sum of these durations exceeds 64 bits.
 	micrometerBridged.export(s, now,
 		httpPoint{service: "bridge", status: "201", count: 1, sum: 9e18},
 		httpPoint{service: "bridge", status: "500", count: 1, sum: 9e18})
 	b.click("#all-services")
-	b.wait(`rows('#services').find(row => row[0] === 'bridge')?.slice(2, 6).join('|')`, "12|1|8.33%|–")
+	b.wait(`rows('#services').find(row => row[0] === 'bridge')?.slice(2, 6).join('|')`,
+		"12|1|8.33%|1,500,000,000,000,000,000 s")
 }
 
 // exportPrometheus sends a delta point for each line, which has a metric, its value and its labels, as in
@@ -234,8 +238,8 @@ func testDashboardPrometheusServices(t *testing.T) {
 	exportPrometheus(s, now, "changed", counter+"45 code=200 handler=/a", counter+"5 code=503 handler=/a",
 		histogram+"50 handler=/a")
 	waitForRows(b, "#services",
-		"counter|4|1|25%|–", "histogram|5|1|20%|20 ms", "both|100|10|10%|20 ms", "changed|100|5|5%|20 ms")
-	b.wait(`[text('#services .failing'), all('#services .uncertain, #warnings').length]`, `["25%|20%|10%|10%",0]`)
+		"both|100|10|10%|20 ms", "changed|100|5|5%|20 ms", "counter|4|1|25%|–", "histogram|5|1|20%|20 ms")
+	b.wait(`[text('#services .failing'), all('#services .uncertain, #warnings').length]`, `["10%|10%",0]`)
 
 	followService(b, "counter")
 	waitForRows(b, "#routes", "/a|4|1|25%|–")
@@ -339,7 +343,7 @@ func testDashboardServiceHistory(t *testing.T) {
 	send(currentOTel, "skewed", 1, 40, 0)
 	send(micrometerOTLP, "skewed", 0, 50, 0)
 	send(micrometerOTLP, "skewed", 1, 50, 0)
-	// These can be 3 requests or 6.
+	// These are in different hours, so both count.
 	send(currentOTel, "sparse", 0, 3, 0)
 	send(micrometerOTLP, "sparse", 1, 3, 0)
 	// During this upgrade, the instances have different conventions.
@@ -352,23 +356,18 @@ func testDashboardServiceHistory(t *testing.T) {
 	b.wait(`rows('#services').map(row => row[1].startsWith('No data for') && row[2])`, `["0","0","0","0"]`)
 	b.choose("#range", "7d")
 	waitForRows(b, "#services", "migrated|215|0|0%|10 ms", "skewed|100|0|0%|–", "sparse|6|0|0%|–", "upgraded|80|0|0%|–")
-	b.wait(`text('#services .uncertain')`, "skewed|sparse|upgraded")
+	b.wait(`text('#services .uncertain')`, "skewed|upgraded")
 	followService(b, "skewed")
 	followService(b, "upgraded")
-	b.wait(`/disagree in 2 periods.* counts 80 .* omits 9 /.test(text('#warnings'))`, "true")
+	b.wait(`/disagree.* omits 9 requests/.test(text('#warnings'))`, "true")
 	followService(b, "migrated")
-	b.wait(`[rows('#routes'), text('#warnings')]`, `[[["/","215","0","0%","10 ms","0","0","–","–","200: 215"]],""]`)
+	b.wait(`[rows('#routes'), text('#warnings')]`, `[[["/","215","0","0%","10 ms","0","0","–","–","–","200: 215"]],""]`)
 	checkBars(b, "#requests-chart", 100, 45, 70)
-
-	// The clocks of Lord Howe Island went back by 30 minutes on this day.
-	b.wait(`import('/assets/periods.js').then(({startOfLast}) => ['hour', 'day'].map(step =>
-		startOfLast(24, step, {now: '2026-04-05T09:10:00+10:30', timeZone: 'Australia/Lord_Howe'})))`,
-		`["2026-04-03T23:00:00.000Z","2026-03-13"]`)
 
 	// After the restart, one refresh needs more requests than the rate limit allows at once.
 	s.Stop()
 	b.wait(`[$('#results').dataset.state, text('#total-requests')]`, `["stale","215"]`)
-	s.Start("--tenant-rate-limit", "8", "--deadline", "2m")
+	s.Start("--tenant-rate-limit", "2", "--deadline", "2m")
 	b.click("#all-services")
 	b.wait(`[rows('#services').length, text('#problems')]`, `[4,""]`)
 }
@@ -411,8 +410,8 @@ func testDashboardIncident(t *testing.T) {
 	}
 
 	b.click("nav [data-view=services]")
-	b.wait(`rows('#services').map(row => [row[0], ...row.slice(7, 10)].join('|'))`, toJSON([]string{
-		"pay|2|0.5|25%", "cart (gRPC)|10|1|10%", "batch|–|–|–", "api|23|0|0%", "cart|1|0|0%",
+	b.wait(`rows('#services').map(row => [row[0], ...row.slice(7, 9)].join('|'))`, toJSON([]string{
+		"pay|2|25%", "cart (gRPC)|10|10%", "batch|–|–", "api|23|0%", "cart|1|0%",
 	}))
 	b.wait(`text('#services tr:has(.failing) th')`, "pay|cart (gRPC)")
 	b.wait(`text('.rate-window, #current-requests, #current-errors')`, "36|5 min mean|1.5|5 min mean")

@@ -25,11 +25,11 @@ export const secret = {
 };
 
 /**
- * Sends a GET request, and returns its JSON response. Empty parameters are omitted, and an array repeats its parameter.
+ * Sends a GET request, and returns its JSON response. Empty parameters are omitted, unless they are {exactly: ''}.
  * Status 401 also raises an event.
  */
 async function request(path, parameters, signal) {
-  const entries = Object.entries(parameters).flatMap(([name, value]) => [value].flat().filter(Boolean).map(one => [name, one]));
+  const entries = Object.entries(parameters).filter(([, value]) => value).map(([name, value]) => [name, value.exactly ?? value]);
   // A server rejects an empty report if a "+" in its query may have been meant as a plus sign.
   const query = String(new URLSearchParams(entries)).replaceAll('+', '%20');
   let response, body;

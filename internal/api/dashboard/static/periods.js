@@ -21,17 +21,6 @@ export function monthOf(date) {
   return [first, addDays(`${addDays(first, 31).slice(0, 7)}-01`, -1)];
 }
 
-/** Returns the start of the last count hours or days, of which the last contains the time now. */
-export function startOfLast(count, step, {now, timeZone}) {
-  if (step === 'day') return addDays(dateOf(now), 1 - count);
-  // An hour starts on the local clock, whose offset is a multiple of 15 minutes, and can change within the range.
-  const quarterMs = HOUR_MS / 4;
-  const minute = new Intl.DateTimeFormat('en-US', {timeZone, minute: 'numeric'});
-  let start = Math.floor(Date.parse(now) / quarterMs) * quarterMs - (count - 1) * HOUR_MS;
-  while (Number(minute.format(start)) >= 15) start -= quarterMs;
-  return new Date(start).toISOString();
-}
-
 const utcFormat = options => {
   const format = new Intl.DateTimeFormat('en-US', {timeZone: 'UTC', ...options});
   return label => format.format(Date.parse(dateOf(label)));

@@ -1,249 +1,166 @@
 // @ts-check
-// The order, the rows and the cells of the tables in the services view. See SortableTable.
+// The order and the rows of the tables in the services view.
 
-import {groups, serviceLabel, total} from './conventions.js';
 import {element, linkCell} from './dom.js';
-import {formatDuration, formatLatency, formatPercent, formatRate, formatValue, NONE, printable} from './format.js';
-import {formatPercentile, meanMs, percentile95} from './latency.js';
-import {MINUTE_MS, mayBeFailing, RATE_MINUTES} from './minutes.js';
-import {isUncertain} from './servicewarnings.js';
+import {
+  changeCell,
+  countCells,
+  errorRateCell,
+  formatCount,
+  meanCell,
+  p95Cell,
+  rateCell,
+  shareOf,
+  UNKNOWN_CELL,
+} from './figures.js';
+import {formatDuration, printable} from './format.js';
+import {join} from './traffic.js';
 
-/** @import {Group, NamedTally} from './breakdown.js' */
-/** @import {Reading, Tally} from './readings.js' */
+/** @import {Cell} from './figures.js' */
+/** @import {Failure, Figures, Part, Service, Traffic} from './traffic.js' */
 
-/** @typedef {Exclude<keyof Tally, 'buckets'>} Field */
-/** @typedef {{requests: number, errors: number, minutes: number}} Rate */
-
-/**
- * @typedef {object} Service
- * @property {string} id
- * @property {Reading[]} history
- * @property {{recent: Tally, rate: ?Rate, failing: boolean, silentMinutes: number, catchingUp: boolean}} current
- * @property {boolean} slow
- */
+/** @typedef {{job: string, protocol: string, label: string, range: Service, now: Service, change: Cell}} ServiceRow */
 
 /** After this long, a silent service is more likely to be retired than part of an incident. */
-const RETIRED_MINUTES = 24 * 60;
+const RETIRED_MS = 24 * 3_600_000;
+
+/** Smaller changes of the latency are normal, and would keep the rows moving. */
+const NOTABLE_CHANGE = 1.3;
 
 /** @type {Record<string, string>} */
 const OUTCOME_CLASSES = {success: '', error: 'bad', unknown: 'warning'};
 
-const UNKNOWN_CELL = {text: NONE, sortKey: null, className: 'muted'};
+/** @type {(service: {job?: string, protocol?: string}) => string} */
+export const serviceLabel = ({job = '', protocol}) =>
+  (printable(job) || '(no service name)') + (protocol === 'grpc' ? ' (gRPC)' : '');
 
-/** @param {Tally} tally */
-const ratedOf = tally => tally.requests - tally.unrated;
+/** @type {(time: string) => string} the time of day in the tenant's zone, whose offset the server's times have */
+export const clockOf = time => time.slice(11, 16);
+
+/** @type {(figures: Figures) => number} the share of errors, if it is at least 1% */
+function notableShare(figures) {
+  const share = shareOf(figures, 'errors', 'unknown').value ?? 0;
+  return share >= 0.01 ? share : 0;
+}
+
+/** @type {(now: Figures & Failure & {mayBeFailing?: boolean}) => number} */
+const failingRank = now => (now.failing || now.mayBeFailing ? 1 + (shareOf(now, 'errors', 'unknown').value ?? 0) : 0);
 
 /**
- * Returns the share of a tally's requests that a field counts, or null if it is unknown.
- * @param {Tally} tally
- * @param {Field} field
+ * Sorts by descending ranks, of which the first that differs decides, and then by label.
+ * @type {<T extends {label: string}>(rows: T[], ranksOf: (row: T) => number[]) => T[]}
  */
-export const shareOf = (tally, field) => (ratedOf(tally) ? Number(tally[field]) / Number(ratedOf(tally)) : null);
-
-/**
- * Formats part / whole as a percentage. It is "0%" only for none, and "100%" only for all.
- *
- * @param {bigint} part
- * @param {bigint} whole
- */
-export function formatShare(part, whole) {
-  if (!whole) return NONE;
-  if (part > 0n && part * 100_000n < whole) return '<0.001%';
-  const text = formatPercent(Number(part) / Number(whole));
-  return text === '100%' && part < whole ? `${Number((part * 10_000n) / whole) / 100}%` : text;
+function sortByRanks(rows, ranksOf) {
+  const ranked = rows.map(row => ({row, ranks: ranksOf(row)}));
+  const {compare} = new Intl.Collator('en');
+  ranked.sort((a, b) => b.ranks.map((rank, i) => rank - a.ranks[i]).find(Boolean) ?? compare(a.row.label, b.row.label));
+  return ranked.map(({row}) => row);
 }
 
 /**
- * @param {Tally} tally
- * @param {Field} field
+ * Returns the services in the order for an incident: those that are or may be failing, the silent ones, those that have
+ * become slower, the long silent ones, and those that failed within the range.
+ * @type {(traffic: Traffic) => ServiceRow[]}
  */
-export const formatShareOf = (tally, field) => formatShare(tally[field], ratedOf(tally));
-
-/**
- * Returns the bound of the 95th percentile as a number, or null.
- * @param {Tally} tally
- */
-export function percentileMs(tally) {
-  const {atMostMs, aboveMs} = percentile95(tally);
-  return atMostMs ?? aboveMs ?? null;
+export function listServices({now: state, range: whole, baseline}) {
+  const lists = [whole.services, state.services, baseline?.services];
+  const rows = join(lists, ({protocol, job}) => JSON.stringify({protocol, job})).map(([key, [range, now, before]]) => {
+    const change = changeCell(now, before);
+    if (state.step === 'minute' && Number(change.sortKey) >= NOTABLE_CHANGE) change.className = 'slow';
+    return {...JSON.parse(key), label: serviceLabel(JSON.parse(key)), range, now, change};
+  });
+  return sortByRanks(rows, ({range, now, change}) => {
+    const silent = now.silentSince ? 1 / (Date.parse(state.at) - Date.parse(now.silentSince)) : 0; // the latest is first
+    const slower = change.className === 'slow' ? change.sortKey : 0;
+    return [failingRank(now), silent > 1 / RETIRED_MS ? silent : 0, slower, silent, Math.sign(notableShare(range))];
+  });
 }
 
-/**
- * Orders services for an incident: those that are or may be failing, the silent ones, the slow ones, the long
- * silent ones, and those that failed within the range. The others follow by name, so that their rows do not move.
- * @param {Service} a
- * @param {Service} b
- */
-export function byUrgency(a, b) {
-  /** @param {Service} service */
-  const failing = ({current: {failing, recent}}) =>
-    failing || mayBeFailing(recent) ? (shareOf(recent, 'errors') ?? 0) + (shareOf(recent, 'unknown') ?? 0) : 0;
-  /** @param {Service} service */
-  const silent = ({current}) => current.silentMinutes && 1 / current.silentMinutes; // the latest to fall silent is first
-  /** @param {Service} service */
-  const justSilent = service => (service.current.silentMinutes < RETIRED_MINUTES ? silent(service) : 0);
-  /** @param {Service} service */
-  const slow = service => Number(service.slow);
-  /** @param {Service} service */
-  const failed = ({history}) => Number(mayBeFailing(total(history)));
-  return (
-    failing(b) - failing(a) ||
-    justSilent(b) - justSilent(a) ||
-    slow(b) - slow(a) ||
-    silent(b) - silent(a) ||
-    failed(b) - failed(a) ||
-    serviceLabel(a.id).localeCompare(serviceLabel(b.id), 'en')
-  );
-}
-
-/** A permalink names at most this many services, so that it stays short. */
-const MAX_LINKED_SERVICES = 20;
+/** @type {(failure: Failure) => string} */
+const sinceText = ({failingSince, failingEarlier}) =>
+  failingSince ? `since ${clockOf(failingSince)}${failingEarlier ? ' or earlier' : ''}` : '';
 
 /**
- * Returns the order of the services in trouble, for a permalink. What is stored later cannot always reproduce it.
- * @param {Service[]} services
+ * Returns the cell that says what is wrong with a service at a time. Its text is empty if nothing is.
+ * @type {(now: Service, at: string) => Cell}
  */
-export function encodeOrder(services) {
-  const troubled = services.filter(service => statusCell(service).text).sort(byUrgency);
-  return troubled
-    .slice(0, MAX_LINKED_SERVICES)
-    .map(({id}) => encodeURIComponent(id))
-    .join();
-}
-
-/**
- * Returns the services in the order of byUrgency, after those that a result of encodeOrder names.
- * @param {Service[]} services
- */
-export function inOrder(services, encoded = '') {
-  const first = encoded.split(',').reverse();
-  /** @param {Service} service */
-  const priority = ({id}) => first.indexOf(encodeURIComponent(id));
-  return services.toSorted((a, b) => priority(b) - priority(a) || byUrgency(a, b));
-}
-
-/**
- * Returns the cell that says what is wrong with a service now. Its text is empty if nothing is.
- * @param {Service} service
- */
-export function statusCell({current: {failing, recent, silentMinutes, catchingUp}, slow}) {
-  const text = [
-    failing && 'Failing',
-    !failing && mayBeFailing(recent) && 'May be failing',
-    silentMinutes && `No data for ${formatDuration(silentMinutes * MINUTE_MS)}`,
-    slow && 'Slow',
+export function statusCell(now, at) {
+  const {failing, failingRoute, mayBeFailing, silentSince, catchingUp} = now;
+  const status = [
+    failing && `Failing ${sinceText(now)}`.trim(),
+    mayBeFailing && 'May be failing',
+    silentSince && `No data for ${formatDuration(Date.parse(at) - Date.parse(silentSince))}`,
     catchingUp && 'Catching up',
   ]
     .filter(Boolean)
     .join(' · ');
-  if (failing) return {text, sortKey: text, className: 'bad'};
-  return {text, sortKey: text || null, className: silentMinutes || slow || mayBeFailing(recent) ? 'warning' : 'muted'};
+  const route = failingRoute ? printable(failingRoute) : '';
+  return {
+    text: route ? `${status}${now.failingSince ? ' ·' : ':'} ${route}` : status,
+    sortKey: status || null,
+    className: failing ? 'bad' : silentSince || mayBeFailing ? 'warning' : 'muted',
+    render: () => (route ? [`${status}: `, Object.assign(element('span', 'route', route), {title: route})] : [status]),
+  };
 }
 
-/**
- * withBuckets is false while the buckets are still loading.
- * @param {Service} service
- * @param {string} href
- * @param {boolean} withBuckets
- */
-export function serviceRow(service, href, withBuckets) {
-  const {id, history, current, slow} = service;
-  const label = serviceLabel(id);
-  const tally = total(history);
+/** @type {(row: ServiceRow, at: string, href: string) => Cell[]} */
+export function serviceCells({label, range, now, change}, at, href) {
   return [
-    {...linkCell(label, href), sortKey: label, className: history.some(isUncertain) ? 'uncertain' : ''},
-    statusCell(service),
-    ...tallyCells(tally),
-    percentileCell(tally, withBuckets),
-    rateCell(current.rate, 'requests'),
-    current.recent.unrated ? UNKNOWN_CELL : rateCell(current.rate, 'errors'),
-    {...errorRateCell(current.recent), ...(current.failing && {className: 'failing'})},
-    {...latencyCell(current.recent), ...(slow && {className: 'slow'})},
-    percentileCell(current.recent, withBuckets),
+    {...linkCell(label, href), sortKey: label, className: range.omitted || range.unknown ? 'uncertain' : ''},
+    statusCell(now, at),
+    ...countCells(range),
+    p95Cell(range),
+    rateCell(now),
+    errorRateCell(now),
+    meanCell(now),
+    p95Cell(now),
+    change,
   ];
 }
 
 /**
- * Takes an element of the result of rank.
- * @param {Group} group
+ * Returns the cells of a service's routes or nodes. Those that are failing come first, then those that failed in the
+ * range, and then the busiest. Routes are links to the result of hrefOf.
+ * @type {(traffic: Traffic, field: 'routes' | 'nodes', hrefOf: (name: string) => string) => Cell[][]}
  */
-export function nodeRow({label, range, recent, failing}) {
-  /** @param {Tally} tally */
-  const onlyLatency = tally => [UNKNOWN_CELL, UNKNOWN_CELL, UNKNOWN_CELL, latencyCell(tally)];
-  const cells = range.requests ? tallyCells : onlyLatency; // the histogram can have other names than the counter
-  const [requests, errors, errorRate, latency] = cells(recent);
-  const marked = failing ? {...errorRate, className: 'failing'} : errorRate;
-  return [textCell(label), ...cells(range), requests, errors, marked, latency];
+export function partCells(traffic, field, hrefOf) {
+  const lists = [traffic.range, traffic.now, traffic.lastHour].map(report => report?.services[0]?.[field]);
+  const hasNow = traffic.now.step !== 'minute' || traffic.lastHour;
+  const rows = join(lists, ({name = ''}) => name).map(([name, [range, now, lastHour]]) => {
+    return {name, label: printable(name) || '(no node)', range, now, lastHour};
+  });
+  const sorted = sortByRanks(rows, ({range, now}) => [failingRank(now), notableShare(range), Number(range.requests)]);
+  return sorted.map(({name, label, range, now, lastHour}) => {
+    /** @type {(figures: Part) => Cell[]} the histogram can have other names than the counter */
+    const cells = figures =>
+      range.requests === '0' ? [...Array(3).fill(UNKNOWN_CELL), meanCell(figures)] : countCells(figures);
+    return [
+      {...(field === 'routes' ? linkCell(label, hrefOf(name)) : {text: label}), sortKey: label},
+      ...cells(range),
+      ...(hasNow ? cells(now) : Array(4).fill(UNKNOWN_CELL)),
+      errorTimeCell(now, lastHour),
+      ...(field === 'routes' ? [statusesCell(range)] : []),
+    ];
+  });
 }
 
-/**
- * Takes an element of the result of rank.
- * @param {Group} route
- */
-export function routeRow(route) {
-  const counted = route.tallies.filter(({requests}) => requests);
-  return [...nodeRow(route), counted.length ? statusesCell(counted) : UNKNOWN_CELL];
+/** @type {(now: Part, lastHour: Part) => Cell} */
+function errorTimeCell(now, {lastError}) {
+  if (now.failingSince) return {text: sinceText(now), sortKey: Date.parse(now.failingSince), className: 'bad'};
+  return lastError ? {text: `last at ${clockOf(lastError)}`, sortKey: Date.parse(lastError)} : UNKNOWN_CELL;
 }
 
 /**
  * Returns a cell with the requests of each status, such as "200: 1,500 · 503: 4".
- * @param {NamedTally[]} tallies
+ * @type {(route: Part) => Cell}
  */
-function statusesCell(tallies) {
-  const sorted = tallies.toSorted((a, b) => a.status.localeCompare(b.status, 'en'));
-  const parts = groups(sorted, (/** @type {NamedTally} */ {status, outcome}) => `${outcome} ${status}`).map(group => ({
-    text: `${printable(group[0].status) || '(no status)'}: ${formatValue(total(group).requests)}`,
-    className: total(group).unknown || group[0].status ? OUTCOME_CLASSES[group[0].outcome] : 'muted',
+function statusesCell({statuses}) {
+  if (!statuses) return UNKNOWN_CELL;
+  const parts = statuses.map(({status, outcome, requests}) => ({
+    text: `${printable(status) || '(no status)'}: ${formatCount(requests)}`,
+    className: OUTCOME_CLASSES[outcome],
   }));
-  return {
-    ...textCell(parts.map(({text}) => text).join(' · ')),
-    render: () => parts.flatMap(({text, className}) => [' · ', element('span', className, text)]).slice(1),
-  };
-}
-
-/** @param {Tally} tally */
-export function tallyCells(tally) {
-  const errors = {...countCell(tally.errors), className: tally.errors ? '' : 'muted'};
-  const isUnrated = tally.unrated && !ratedOf(tally);
-  return [countCell(tally.requests), isUnrated ? UNKNOWN_CELL : errors, errorRateCell(tally), latencyCell(tally)];
-}
-
-/** @param {string} text */
-const textCell = text => ({text, sortKey: text});
-/** @param {bigint} count */
-const countCell = count => ({text: formatValue(count), sortKey: count});
-/** @param {Tally} tally */
-export const latencyCell = tally => ({text: formatLatency(meanMs(tally)), sortKey: meanMs(tally)});
-
-/**
- * @param {Tally} tally
- * @param {boolean} withBuckets
- */
-export function percentileCell(tally, withBuckets) {
-  if (!withBuckets) return {...UNKNOWN_CELL, text: '…'};
-  const {atMostMs, aboveMs} = percentile95(tally);
-  return {text: formatPercentile({atMostMs, aboveMs}), sortKey: percentileMs(tally)};
-}
-
-/**
- * Requests with an unknown outcome may have failed, so they turn the rate into a range, such as "2–12%".
- * @param {Tally} tally
- */
-export function errorRateCell(tally) {
-  const low = shareOf(tally, 'errors');
-  const text = formatShareOf(tally, 'errors');
-  if (!tally.unknown) return {text, sortKey: low, className: tally.errors ? '' : 'muted'};
-  const high = (low ?? 0) + (shareOf(tally, 'unknown') ?? 0);
-  const highText = formatShare(tally.errors + tally.unknown, ratedOf(tally));
-  return {text: `${text.replace('%', '')}–${highText}`, sortKey: high, className: 'warning'};
-}
-
-/**
- * @param {?Rate} rate
- * @param {'requests' | 'errors'} field
- */
-function rateCell(rate, field) {
-  const value = rate ? rate[field] : null;
-  const window = rate && rate.minutes < RATE_MINUTES ? ` (${rate.minutes} min)` : '';
-  return {text: formatRate(value) + window, sortKey: value, className: value ? '' : 'muted'};
+  const text = parts.map(part => part.text).join(' · ');
+  const render = () => parts.flatMap(part => [' · ', element('span', part.className, part.text)]).slice(1);
+  return {text, sortKey: text, render};
 }

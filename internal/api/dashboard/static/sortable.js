@@ -10,11 +10,13 @@ export class SortableTable {
   #table;
   #keys; // of the columns
   #rows = [];
+  #maxRows;
   #order = null; // {column, descending}
 
-  /** onSort receives the order that the user has chosen, in the form that setOrder takes. */
-  constructor(table, onSort) {
+  /** onSort receives the order that the user has chosen, in the form that setOrder takes. Only maxRows are shown. */
+  constructor(table, onSort, maxRows = Infinity) {
     this.#table = table;
+    this.#maxRows = maxRows;
     const headers = [...table.tHead.rows[0].cells];
     this.#keys = headers.map(header => header.textContent.toLowerCase().replace(/\W+/g, '-'));
     for (const header of headers) {
@@ -28,7 +30,7 @@ export class SortableTable {
   /** Is like dom.setRows. Each cell has a sortKey: a string, a number, or null if it is unknown. */
   setRows(rows) {
     this.#rows = rows;
-    setRows(this.#table, this.#order ? sortRows(rows, this.#order) : rows);
+    setRows(this.#table, (this.#order ? sortRows(rows, this.#order) : rows).slice(0, this.#maxRows));
   }
 
   /** Sorts by a column, such as "error-rate", or "-error-rate" for descending order. Other text restores the order. */
