@@ -10,9 +10,9 @@ import (
 	"github.com/quipudb/quipu/e2e"
 )
 
-// TestDashboardManyServices opens the page for 150 services of 200 routes, which fill every bucket in every export. They
-// have exported in each of the last 24 hours, and every four minutes in the last one. Just after midnight, the most hours
-// are those of another day.
+// TestDashboardManyServices opens the page for 150 services of 200 routes, which fill every bucket in every export.
+// They have exported in each of the last 24 hours, and every four minutes in the last one. Just after midnight, the
+// most hours are those of another day.
 func TestDashboardManyServices(t *testing.T) {
 	now := time.Date(2030, time.March, 15, 0, 30, 0, 0, time.UTC)
 	s := e2e.NewServer(t)

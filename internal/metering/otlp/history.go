@@ -125,8 +125,9 @@ func bucketHistoryBytes(tenant string, p *point) int {
 	return size
 }
 
-// serviceHistoryBytes bounds the encoded size of the operations on the minutes, hours and days of the service and status
-// of the last of points. It is 0 if a recent point has the same ones, which is usual because there are few statuses.
+// serviceHistoryBytes bounds the encoded size of the operations on the minutes, hours and days of the service and
+// status of the last of points. It is 0 if a recent point has the same ones, which is usual because there are few
+// statuses.
 func serviceHistoryBytes(tenant string, points []point) int {
 	const recent = 16
 	p := &points[len(points)-1]

@@ -66,8 +66,8 @@ func (t *traits) note(r *metering.Requests) {
 	t.hasOverflow = t.hasOverflow || r.IsOverflow
 }
 
-// hasBetterRoutes reports whether a histogram's routes should be shown in place of its counter's. If the counter has only
-// lost its routes to a series limit, a histogram without a status would hide its errors.
+// hasBetterRoutes reports whether a histogram's routes should be shown in place of its counter's. If the counter has
+// only lost its routes to a series limit, a histogram without a status would hide its errors.
 func hasBetterRoutes(histogram, counter traits) bool {
 	return !counter.exists || histogram.hasRoutes && !counter.hasRoutes && (histogram.hasStatus || !counter.hasOverflow)
 }

@@ -9,9 +9,9 @@ import (
 	"github.com/quipudb/quipu/internal/metering"
 )
 
-// Two metrics of a service can describe the same requests, as with OTEL_SEMCONV_STABILITY_OPT_IN=http/dup. They can also
-// describe different requests, as during an upgrade. Each period therefore counts only one metric, and the report says
-// what it omits if another one has different counts.
+// Two metrics of a service can describe the same requests, as with OTEL_SEMCONV_STABILITY_OPT_IN=http/dup. They can
+// also describe different requests, as during an upgrade. Each period therefore counts only one metric, and the report
+// says what it omits if another one has different counts.
 
 // choice is the result of choose.
 type choice struct {
@@ -49,8 +49,8 @@ func choose(all []*reading, step metering.Step) (c choice) {
 	return c
 }
 
-// lacksStatus reports whether the readings come from an instrumentation that never reports an outcome. If it could report
-// an error, a missing status may instead be an unhandled exception.
+// lacksStatus reports whether the readings come from an instrumentation that never reports an outcome. If it could
+// report an error, a missing status may instead be an unhandled exception.
 func lacksStatus(all []*reading) bool {
 	return !slices.ContainsFunc(all, func(r *reading) bool {
 		return r.metric.ReportsErrors() || r.unknown != r.requests || r.overflowed.Sign() != 0
@@ -83,8 +83,8 @@ func chooseBusiest(all []*reading) (c choice) {
 	return c
 }
 
-// commonChoices returns the position of the reading that counts, for the results of metricsOf whose periods must all use
-// the same metric.
+// commonChoices returns the position of the reading that counts, for the results of metricsOf whose periods must all
+// use the same metric.
 //
 // Two exporters can report a request on different sides of the full hour, and both periods would then count it. If the
 // metrics have about the same total, one of them therefore counts in all periods that have them.

@@ -31,10 +31,11 @@ func (b *builder) rateOf(s *serviceState, c *choice) *Rate {
 	return &Rate{sum.requests.Float64() / length.Seconds(), sum.errors.Float64() / length.Seconds(), int(length.Minutes())}
 }
 
-// firstRateMinute returns the first minute of a rate, which is usual unless the metric is new. The time before a service
-// existed would lower its mean.
+// firstRateMinute returns the first minute of a rate, which is usual unless the metric is new. The time before a
+// service existed would lower its mean.
 func firstRateMinute(earlier, chosen []*reading, usual, end time.Time) time.Time {
-	if slices.ContainsFunc(earlier, func(r *reading) bool { return r.metric == chosen[0].metric && r.start.Before(usual) }) {
+	isOlder := func(r *reading) bool { return r.metric == chosen[0].metric && r.start.Before(usual) }
+	if slices.ContainsFunc(earlier, isOlder) {
 		return usual
 	}
 	// A service usually starts within a minute. Omit that partial minute, unless that would hide errors.

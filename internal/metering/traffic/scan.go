@@ -121,7 +121,8 @@ func (b *builder) scanSeries(ctx context.Context, job string, s usage.Selection,
 // are the job's, it is faster to find those in the day's rollups, and to look up their hours.
 func (b *builder) scanHours(ctx context.Context, job string, s usage.Selection, visit usage.Visitor) error {
 	day := usage.Selection{Range: usage.Range{Step: metering.Day}, Metric: s.Metric}
-	if day.From, day.To = metering.Day.Period(s.From, b.Location); s.Total && s.From.Equal(day.From) && s.To.Equal(day.To) {
+	day.From, day.To = metering.Day.Period(s.From, b.Location)
+	if s.Total && s.From.Equal(day.From) && s.To.Equal(day.To) {
 		return b.Scan(ctx, day, visit)
 	}
 	var own []string
@@ -139,7 +140,8 @@ func (b *builder) scanHours(ctx context.Context, job string, s usage.Selection, 
 	}
 	hour := metering.Rollup{Metric: s.Metric, Type: store.TypeCounter, Step: metering.Hour, Parent: day.From}
 	gets := make([]store.Op, len(own))
-	for hour.Start = s.From; hour.Start.Before(s.To) && err == nil; _, hour.Start = hour.Step.Period(hour.Start, b.Location) {
+	for next := s.From; next.Before(s.To) && err == nil; {
+		hour.Start, next = metering.Hour.Period(next, b.Location)
 		for i, labels := range own {
 			hour.Labels = labels
 			gets[i] = store.Op{Kind: store.OpStat, Tenant: b.Tenant, Name: hour.Name()}
@@ -155,7 +157,8 @@ func (b *builder) scanHours(ctx context.Context, job string, s usage.Selection, 
 	return err
 }
 
-// maxLookups limits the series that scanHours looks up. Unlike a listing, a lookup displaces other names from the cache.
+// maxLookups limits the series that scanHours looks up. Unlike a listing, a lookup displaces other names from the
+// cache.
 const maxLookups = 2000
 
 // scanMinutes is scanSeries for minutes.

@@ -143,8 +143,8 @@ func (t *tally) figures() Figures {
 
 // percentile95 returns what is certain about the 95th percentile: an upper bound, or else a lower one, or neither.
 //
-// It does not interpolate within a bucket, as Prometheus does, because such an estimate can be too low. A request without
-// a bucket may have taken any time.
+// It does not interpolate within a bucket, as Prometheus does, because such an estimate can be too low. A request
+// without a bucket may have taken any time.
 func (t *tally) percentile95() (atMostMs, aboveMs *float64) {
 	slices.SortFunc(t.buckets, func(a, b bucket) int { return cmp.Compare(a.boundMs, b.boundMs) })
 	var all, below, above float64

@@ -2,9 +2,9 @@
 // metrics. metering.RequestMetrics lists those metrics, and metering/requests.go describes their history.
 //
 // A report first reads what each metric says about each service and period (readings.go). A service can report the same
-// requests in several metrics, so it chooses one for each period (choice.go). The routes and nodes of one service follow
-// from the series of the chosen metrics (breakdown.go). A report for a point in time also says what is wrong with each
-// service (state.go and failures.go).
+// requests in several metrics, so it chooses one for each period (choice.go). The routes and nodes of one service
+// follow from the series of the chosen metrics (breakdown.go). A report for a point in time also says what is wrong
+// with each service (state.go and failures.go).
 package traffic
 
 import (
@@ -88,8 +88,8 @@ type builder struct {
 	metrics []*metering.RequestMetric
 }
 
-// Read returns the report that q selects. It includes every point that was acknowledged before the call, but is not from
-// a single point in time.
+// Read returns the report that q selects. It includes every point that was acknowledged before the call, but is not
+// from a single point in time.
 func Read(ctx context.Context, r *usage.Reporter, q Query) (*Report, error) {
 	counters, err := r.Counters(ctx)
 	if err != nil {
@@ -123,7 +123,9 @@ func (b *builder) build(ctx context.Context) (*Report, error) {
 		return nil, err
 	}
 	for key := range states {
-		readings[key] = readings[key] // a service without requests has a state too
+		if _, ok := readings[key]; !ok {
+			readings[key] = nil // a service without requests has a state too
+		}
 	}
 
 	report := &Report{
@@ -169,8 +171,8 @@ func (b *builder) periodOf(periods byPeriod, t time.Time) *tally {
 	return periods[t.Unix()]
 }
 
-// listPeriods returns every period of the range, and its end. An open range ends with the current period, or with a later
-// one that has requests.
+// listPeriods returns every period of the range, and its end. An open range ends with the current period, or with a
+// later one that has requests.
 func (b *builder) listPeriods(tallies byPeriod) (periods []Period, end time.Time, _ error) {
 	last := b.span.To.Add(-time.Second)
 	if b.isOpenEnded() {

@@ -11,6 +11,7 @@ import (
 	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/metering"
+	"github.com/quipudb/quipu/internal/metering/usage"
 	"github.com/quipudb/quipu/internal/store"
 )
 
@@ -192,6 +193,28 @@ func TestChangeOfMetric(t *testing.T) {
 		s := f.read("job=shop&by=route&step=" + step).Services[0]
 		if s.Requests != quipu.Int(8800) || s.Routes[0].Requests != s.Requests || s.Omitted.Errors != quipu.Int(10) {
 			t.Errorf("by %s: got %+v, omitting %+v", step, s, s.Omitted)
+		}
+	}
+}
+
+// TestEvents counts requests as events, which are not exports and so give a service no record.
+func TestEvents(t *testing.T) {
+	f := newFixture(t, noon, metering.Config{})
+	var events []usage.Event
+	for i, code := range []string{"200", "500", "500", "200"} {
+		series := `http_requests_total{code="` + code + `",job="shop",route="/pay"}`
+		events = append(events, usage.Event{ID: fmt.Sprint(i), Series: series, Value: quipu.Int(int64(1 + i))})
+	}
+	for range 2 {
+		if _, err := usage.NewRecorder(f, &f.cfg).Record(t.Context(), tenant, events); err != nil {
+			t.Fatal(err)
+		}
+	}
+	f.expectStates("at=now", "shop/http failing /pay")
+	for _, query := range []string{"at=now", "step=hour", "step=day"} {
+		s := f.read(query + "&job=shop&by=route").Services[0]
+		if s.Requests != quipu.Int(10) || s.Errors != quipu.Int(5) || s.Routes[0].Errors != s.Errors {
+			t.Errorf("%s: got %+v", query, s)
 		}
 	}
 }

@@ -47,8 +47,8 @@ type Range struct {
 	From, To time.Time
 }
 
-// ParseRange returns the whole periods that cover the parameters from and to of a report. An omitted bound is that of the
-// retained history.
+// ParseRange returns the whole periods that cover the parameters from and to of a report. An omitted bound is that of
+// the retained history.
 func (c *Counters) ParseRange(step metering.Step, params url.Values) (r Range, err error) {
 	q := Query{typ: store.TypeCounter, step: step}
 	if err := q.parseRange(params); err != nil {
