@@ -56,7 +56,7 @@ func TestDashboardFrameworks(t *testing.T) {
 	for _, service := range []string{"cart (gRPC)", "old (gRPC)", "plugin (gRPC)"} {
 		followService(b, service)
 		b.wait(`rows('#routes')[0][0]`, "grpc.health.v1.Health/Check")
-		b.wait(`text('#routes .bad')`,
+		b.wait(`text('#routes span.bad')`,
 			"DATA_LOSS: 1|DEADLINE_EXCEEDED: 1|INTERNAL: 1|UNAVAILABLE: 1|UNIMPLEMENTED: 1|UNKNOWN: 1")
 	}
 	followService(b, "starlette")

@@ -110,7 +110,9 @@ func followService(b *tab, name string) {
 }
 
 func testDashboardServices(t *testing.T) {
-	s, b := startWithTab(t, "#services?tenant=a%20$b", "status of 409", "--otlp-resource-attributes", "host.name")
+	s, now := e2e.NewServer(t), time.Date(2030, time.March, 15, 12, 30, 0, 0, time.UTC)
+	s.StartWithTestClock(now, "--otlp-resource-attributes", "host.name", "--deadline", "2m")
+	b := openTab(t, "http://"+s.HTTPAddr, "#services?tenant=a%20$b", "")
 	b.wait(`text('#empty pre').split('\n').slice(-2)`, toJSON([]string{
 		"export OTEL_EXPORTER_OTLP_METRICS_ENDPOINT='" + b.origin + "/v1/metrics'",
 		`export OTEL_EXPORTER_OTLP_METRICS_HEADERS="X-Scope-OrgID=a%20%24b"`,
@@ -118,7 +120,6 @@ func testDashboardServices(t *testing.T) {
 	b.run(`location.hash = '#services?tenant=default'`)
 	b.wait(`[text('#empty h2'), text('#empty pre').includes('HEADERS')]`, `["No services yet",false]`)
 
-	now := time.Now()
 	currentOTel.export(s, now,
 		httpPoint{namespace: "shop", service: "web", host: "a", route: "/cart", status: "200", count: 100, sum: 1},
 		httpPoint{
@@ -128,8 +129,8 @@ func testDashboardServices(t *testing.T) {
 		httpPoint{namespace: "shop", service: "web", host: "b", status: "404", errorType: "NotFound", count: 14, sum: 0.014})
 	waitForRows(b, "#services", "shop/web|120|6|5%|100 ms")
 	followService(b, "shop/web")
-	waitForRows(b, "#routes", "/pay|2|2|100%|4.49 s", "/cart|104|4|3.85%|28.8 ms", "(no route)|14|0|0%|1 ms")
-	waitForStatuses(b, "Timeout: 2", "200: 100 · 503: 4", "404: 14")
+	waitForRows(b, "#routes", "/cart|104|4|3.85%|28.8 ms", "/pay|2|2|100%|4.49 s", "(no route)|14|0|0%|1 ms")
+	waitForStatuses(b, "200: 100 · 503: 4", "Timeout: 2", "404: 14")
 	waitForRows(b, "#hosts", "b|20|6|30%|550 ms", "a|100|0|0%|10 ms")
 	b.checkLayouts("service")
 
@@ -159,9 +160,8 @@ func testDashboardServices(t *testing.T) {
 	for _, name := range []string{"(no service name)", "dup", "spring", "python"} {
 		followService(b, name)
 	}
-	since := "since " + now.UTC().Format("15:04")
 	b.wait(`[rows('#routes'), rows('#hosts')]`,
-		`[[["/items/{id}","10","10","100%","7 ms","10","10","100%","7 ms","`+since+`","500: 10"]],[]]`)
+		`[[["/items/{id}","10","10","100%","7 ms","10","10","100%","7 ms","since 12:30","500: 10"]],[]]`)
 
 	points := []httpPoint{{service: "dup", route: "/", status: "200", count: 1}} // its conventions now disagree
 	for i := range 550 {

@@ -176,7 +176,7 @@ func sumOf(all []*reading) (sum tally) {
 // Otherwise, a failing release that also changes the metric would look healthy.
 func (c *choice) total() tally {
 	sum := sumOf(c.chosen)
-	if unexplained, ok := c.otherErrors.Sub(sum.errors); ok && unexplained.Cmp(sum.unknown) > 0 {
+	if unexplained, ok := c.otherErrors.Sub(sum.errors); ok && len(c.omitted) > 0 && unexplained.Cmp(sum.unknown) > 0 {
 		sum.unknown = unexplained
 	}
 	return sum

@@ -33,11 +33,15 @@ func (b *builder) findFailures(ctx context.Context, job string, s *serviceState)
 			}
 		}
 	}
-	var worst Failure
+	// The routes beyond a series limit share their errors, but often not their successes, so their share is unknown.
+	if s.routes[metering.OverflowRoute].Failing && !s.Failing {
+		delete(s.routes, metering.OverflowRoute)
+		s.MayBeFailing, s.FailingRoute = true, metering.OverflowRoute
+	}
+	var mostErrors float64
 	for _, route := range slices.Sorted(maps.Keys(s.routes)) {
-		f := s.routes[route]
-		if s.Failure = s.orWorse(f); f.share > worst.share {
-			s.FailingRoute, worst = route, f
+		if f := s.routes[route]; f.errors > mostErrors {
+			s.Failure, s.FailingRoute, mostErrors = f, route, f.errors
 		}
 	}
 	s.MayBeFailing = s.MayBeFailing && !s.Failing

@@ -32,7 +32,8 @@ type fixture struct {
 	cfg      metering.Config
 	receiver *otlp.Receiver
 	nowMs    atomic.Int64
-	listed   int // the entries of all listings
+	skew     time.Duration // of the senders
+	listed   int           // the entries of all listings
 }
 
 func newFixture(t *testing.T, now string, cfg metering.Config) *fixture {
@@ -131,7 +132,7 @@ type histogram struct {
 }
 
 func (f *fixture) newSender(job, node string, i instrumentation) *sender {
-	return &sender{i, job, node, f.now().Add(-time.Second), make(map[[2]string]*histogram)}
+	return &sender{i, job, node, f.now().Add(f.skew - time.Second), make(map[[2]string]*histogram)}
 }
 
 func (s *sender) serve(all ...requests) *sender {
@@ -206,7 +207,7 @@ func (f *fixture) export(senders ...*sender) {
 	f.t.Helper()
 	metrics := pmetric.NewMetrics()
 	for _, s := range senders {
-		s.appendTo(metrics, f.now())
+		s.appendTo(metrics, f.now().Add(f.skew))
 	}
 	body, err := new(pmetric.ProtoMarshaler).MarshalMetrics(metrics)
 	if err != nil {

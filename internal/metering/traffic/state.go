@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/metering"
 	"github.com/quipudb/quipu/internal/metering/otlp"
@@ -14,8 +15,8 @@ import (
 // State says what is wrong with a service at the time of the parameter at. It is empty once those minutes have expired.
 type State struct {
 	Failure
-	FailingRoute string    `json:"failingRoute,omitzero" doc:"The failing route with the highest share of errors."`
-	MayBeFailing bool      `json:"mayBeFailing,omitzero" doc:"True if it would be failing if its unknown outcomes were errors."`
+	FailingRoute string    `json:"failingRoute,omitzero" doc:"The failing route with the most errors."`
+	MayBeFailing bool      `json:"mayBeFailing,omitzero" doc:"True if it would be failing if its unknown outcomes were errors, or if it has had two errors beyond a series limit."`
 	SilentSince  time.Time `json:"silentSince,omitzero" doc:"The minute of its last point, if none came in the five minutes after it."`
 	CatchingUp   bool      `json:"catchingUp,omitzero" doc:"True from a catch-up until the end of the next minute."`
 }
@@ -29,20 +30,21 @@ type serviceState struct {
 }
 
 // planState sets b.at, and b.span to the minutes that are "now" then. If they have expired, it selects their hours.
-func (b *builder) planState() {
+func (b *builder) planState() error {
 	b.at = b.minute(b.Now)
-	if at := b.query.at; !at.IsZero() && at.Before(b.at) {
+	const clientSkew = 5 * time.Minute
+	if at := b.query.at; at.After(b.Now.Add(clientSkew)) {
+		return quipu.Invalid("at", "is in the future: it is now %s", b.Now.In(b.Location).Format(time.RFC3339))
+	} else if !at.IsZero() && at.Before(b.at) {
 		b.at = b.minute(at)
 	}
 	b.span = usage.Range{Step: metering.Minute, From: b.at.Add(-nowMinutes * time.Minute), To: b.at.Add(time.Minute)}
-	switch {
-	case b.isOpenEnded():
-		b.span.To = b.span.To.Add(limit.MaxClockSkew)
-	case b.at.Add(-repeatMinutes * time.Minute).Before(b.oldestMinute()):
+	if b.at.Add(-repeatMinutes * time.Minute).Before(b.oldestMinute()) {
 		b.span.Step = metering.Hour
 		b.span.From, _ = metering.Hour.Period(b.span.From, b.Location)
 		_, b.span.To = metering.Hour.Period(b.at, b.Location)
 	}
+	return nil
 }
 
 // readStates returns the state of each selected service that has requests or a record, if the query asks for states.

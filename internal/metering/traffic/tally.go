@@ -17,7 +17,7 @@ type Figures struct {
 	Errors     quipu.Decimal `json:"errors"`
 	Unknown    quipu.Decimal `json:"unknown,omitzero" doc:"The requests that may have failed."`
 	Unrated    quipu.Decimal `json:"unrated,omitzero" doc:"The requests from a metric that has no status at all."`
-	Overflowed quipu.Decimal `json:"overflowed,omitzero" doc:"The requests that lost their route and node to a series limit."`
+	Overflowed quipu.Decimal `json:"overflowed,omitzero" doc:"The requests that lost their route and node to a series limit. The minutes of a service do not have it."`
 	TooLarge   bool          `json:"tooLarge,omitzero" doc:"True if a count exceeds 64 bits. The counts are then too low."`
 
 	MeanMs      *float64 `json:"meanMs,omitzero" doc:"The mean latency, if it is known."`

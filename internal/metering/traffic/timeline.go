@@ -22,11 +22,11 @@ const (
 type Failure struct {
 	Failing bool `json:"failing,omitzero" doc:"With at: errors are at least 1% of its requests, and it had two in ten minutes. A service also fails with any of its routes."`
 	// Since is the first minute with errors of the unbroken time in which it has been failing.
-	Since time.Time `json:"failingSince,omitzero" doc:"With job: the minute in which the failure began."`
+	Since time.Time `json:"failingSince,omitzero" doc:"With job: the minute in which it began. A service has that of its failingRoute."`
 	// IsOlder is true if earlier minutes are no longer stored, or not yet.
 	IsOlder bool `json:"failingEarlier,omitzero" doc:"True if it may have begun before failingSince, where the stored minutes start."`
 
-	share float64 // of the errors now
+	errors float64 // now
 }
 
 // orWorse returns the union of two failures.
@@ -37,11 +37,11 @@ func (f Failure) orWorse(o Failure) Failure {
 	if !f.Failing || o.Since.Before(f.Since) || o.Since.Equal(f.Since) && o.IsOlder {
 		f.Since, f.IsOlder = o.Since, o.IsOlder
 	}
-	f.Failing, f.share = true, max(f.share, o.share)
+	f.Failing, f.errors = true, max(f.errors, o.errors)
 	return f
 }
 
-// timeline has the requests of consecutive minutes. The last is the current one, and includes any later minutes.
+// timeline has the requests of consecutive minutes. The last is the current one.
 type timeline struct {
 	first   time.Time
 	minutes []counted
@@ -66,7 +66,7 @@ func newRouteTimeline(route string, first, current time.Time) *timeline {
 }
 
 func (t *timeline) add(minute time.Time, c counted) {
-	m := &t.minutes[min(int(minute.Sub(t.first)/time.Minute), len(t.minutes)-1)]
+	m := &t.minutes[minute.Sub(t.first)/time.Minute]
 	m.requests, m.errors = m.requests+c.requests, m.errors+c.errors
 }
 
@@ -109,6 +109,6 @@ func (t *timeline) failure() Failure {
 	}
 	return Failure{
 		Failing: true, Since: t.first.Add(time.Duration(since) * time.Minute), IsOlder: since < nowMinutes,
-		share: now.errors / max(now.requests, now.errors),
+		errors: now.errors,
 	}
 }

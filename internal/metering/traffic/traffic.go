@@ -204,9 +204,7 @@ func (b *builder) use(bytes int) error {
 	return b.reserve(more)
 }
 
-func (b *builder) isOpenEnded() bool {
-	return b.query.params.Get("to") == "" && (b.query.at.IsZero() || b.at.Equal(b.minute(b.Now)))
-}
+func (b *builder) isOpenEnded() bool { return !b.query.hasState && b.query.params.Get("to") == "" }
 
 // minute returns the start of the minute that contains t.
 func (b *builder) minute(t time.Time) time.Time {
@@ -218,8 +216,7 @@ func (b *builder) minute(t time.Time) time.Time {
 func (b *builder) plan() (err error) {
 	q := b.query
 	if q.hasState {
-		b.planState()
-		return nil
+		return b.planState()
 	}
 	if b.span, err = b.ParseRange(q.step, q.params); err != nil {
 		return err

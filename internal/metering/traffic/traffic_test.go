@@ -94,6 +94,30 @@ func TestStrayErrors(t *testing.T) {
 	}
 }
 
+// TestWorstRoute has a route that always fails, which must not hide a new and larger failure.
+func TestWorstRoute(t *testing.T) {
+	f := newFixture(t, noon, metering.Config{})
+	s, icon := f.newSender("shop", "a", otel), requests{"/icon", "500", 1, 5}
+	f.run(s, 20, steady(icon, requests{"/pay", "200", 1000, 5}))
+	f.expectStates("at=now&job=shop", "shop/http failing /icon since 12:01")
+	f.run(s, 2, steady(icon, requests{"/pay", "200", 900, 5}, requests{"/pay", "500", 100, 5}))
+	f.expectStates("at=now&job=shop", "shop/http failing /pay since 12:21")
+}
+
+// TestClockAhead checks that a point counts when its minute has come, and not for all the time until then.
+func TestClockAhead(t *testing.T) {
+	f := newFixture(t, noon, metering.Config{})
+	f.export(f.newSender("shop", "a", otel).serve(requests{"/", "200", 1, 5}))
+	f.skew = time.Hour
+	f.export(f.newSender("shop", "b", otel).serve(requests{"/", "500", 2, 5}))
+	f.expectStates("at=now", "shop/http")
+	if r := f.read("step=hour&from=2030-03-15T12:00:00Z"); r.Total.Requests != quipu.Int(3) || len(r.Periods) != 2 {
+		t.Errorf("got %+v, want both hours", r)
+	}
+	f.advance(time.Hour)
+	f.expectStates("at=now", "shop/http failing / silent since 12:00")
+}
+
 // TestVisitorsURLs fills the series limit with URLs. The first errors of a real route then have no series of their own.
 func TestVisitorsURLs(t *testing.T) {
 	const maxSeries = 200
@@ -108,7 +132,7 @@ func TestVisitorsURLs(t *testing.T) {
 		}
 		return all
 	})
-	f.expectStates("at=now", "shop/http failing "+metering.OverflowRoute)
+	f.expectStates("at=now", "shop/http "+metering.OverflowRoute+" may be failing")
 
 	name := metering.SeriesMinutesName("http_server_duration_milliseconds_count", f.now().Truncate(15*time.Minute))
 	stat := store.Op{Kind: store.OpStat, Tenant: tenant, Name: name}
@@ -261,7 +285,7 @@ func TestInvalidQueries(t *testing.T) {
 		"at=now&protocol=HTTP": "protocol", "at=now&by=route": "job", "at=now&job=a&by=path": "by",
 		"at=now&job=a&by=node&route=/": "route", "step=hour&from=soon": "from", "step=hour&from=2020-01-01": "from",
 		"step=minute&from=2030-03-15T09:00:00Z": "from", "step=day&from=2030-03-15&to=2030-03-15": "to",
-		"step=minute&to=2031-01-01": "from",
+		"step=minute&to=2031-01-01": "from", "at=2030-03-15T13:00:00Z": "at",
 	} {
 		_, err := f.try(query)
 		if e, ok := errors.AsType[*quipu.Error](err); !ok || e.Code != quipu.CodeInvalid || e.Field != field {

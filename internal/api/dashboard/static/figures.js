@@ -13,8 +13,8 @@ export const UNKNOWN_CELL = {text: NONE, sortKey: null, className: 'muted'};
 /** A rate usually covers this many minutes. */
 const RATE_MINUTES = 5;
 
-/** The mean of fewer requests depends too much on any one of them. */
-const MIN_COMPARED_REQUESTS = 20;
+/** @type {(figures: Figures) => boolean} the mean of few requests depends too much on any one of them */
+const isComparable = ({requests, meanMs}) => Number(requests) >= 20 && meanMs !== undefined;
 
 /** @type {(text?: string) => ?number} */
 export const numberOf = text => (text === undefined ? null : Number(text));
@@ -91,16 +91,15 @@ export function rateCell({rate, tooLarge}) {
 /**
  * Compares the mean and p95 with earlier ones, as in "×3.1 ×2.5". The sort key is the factor of the mean. A mean above
  * p95 comes from a few slow requests, so it then has the factor of p95.
- * @type {(now: Figures, before: Figures) => Cell & {sortKey: ?number}}
+ * @type {(now: Figures, baselines: Figures[]) => Cell & {sortKey: ?number}}
  */
-export function changeCell(now, before) {
+export function changeCell(now, baselines) {
+  const before = baselines.find(isComparable);
+  if (!before || !isComparable(now)) return {...UNKNOWN_CELL, sortKey: null};
   /** @type {(a: ?number, b: ?number) => ?number} */
   const ratio = (a, b) => (a && b ? Number((a / b).toPrecision(2)) : null);
   const [mean, p95] = [ratio(numberOf(now.meanMs), numberOf(before.meanMs)), ratio(p95Of(now), p95Of(before))];
-  if (!mean || [now, before].some(({requests}) => Number(requests) < MIN_COMPARED_REQUESTS)) {
-    return {...UNKNOWN_CELL, sortKey: null};
-  }
-  const sortKey = Number(now.meanMs) > Number(now.p95AtMostMs) ? Math.min(mean, p95 ?? 1) : mean;
+  const sortKey = Number(now.meanMs) > Number(now.p95AtMostMs) ? Math.min(mean ?? 1, p95 ?? 1) : mean;
   const text = [mean, p95].map(factor =>
     factor ? `×${factor < 10 && factor >= 1 ? factor.toFixed(1) : factor}` : NONE,
   );

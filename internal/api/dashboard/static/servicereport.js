@@ -62,7 +62,7 @@ export class ServiceReport {
 
   /** Shows the result of readTraffic for a selection. hrefOf({job, protocol, route}) is the link to a service. */
   show(traffic, selection, hrefOf) {
-    const {now, range, baseline} = traffic;
+    const {now, range, baselines} = traffic;
     const services = listServices(traffic);
     const service = selection.job === undefined ? undefined : services[0];
     setText($('report-range'), describeTimes(traffic, selection, service));
@@ -73,7 +73,7 @@ export class ServiceReport {
     const status = statusCell(service?.now ?? NO_REQUESTS, now.at);
     setText($('service-status'), status.text);
     $('service-status').className = `badge ${status.className}`;
-    $('change-column').title = baseline ? `Compared with ${describeRange(baseline)}` : 'There is nothing to compare with';
+    $('change-column').title = `Compared with ${baselines.map(describeRange).join(', or else ') || 'nothing'}`;
 
     $('service-list').hidden = Boolean(service);
     this.#tables.services.setRows(services.map(row => serviceCells(row, now.at, hrefOf(row))));
@@ -141,7 +141,7 @@ function describeTimes({now, range}, {at}, service) {
 /** Says why routes and nodes have no current figures. */
 function explainHours({routeMinutesFrom}) {
   return 'These have only their hours, because ' + (routeMinutesFrom ?
-    `their minutes start with the upgrade, at ${clockOf(routeMinutesFrom)}.` :
+    `their minutes start with the upgrade, at ${clockOf(routeMinutesFrom)}. They appear five minutes after that.` :
     'their minutes are stored only once you run quipu upgrade finish.');
 }
 
@@ -154,7 +154,7 @@ function showWarnings(warnings) {
   });
 }
 
-function showTiles({now: {total, services}, range, baseline}) {
+function showTiles({now: {total, services}, range, baselines}) {
   const ids = ['total-requests', 'total-errors', 'total-error-rate', 'total-latency', 'total-percentile'];
   for (const [i, {text}] of [...countCells(range.total), p95Cell(range.total)].entries()) setText($(ids[i]), text);
 
@@ -166,7 +166,7 @@ function showTiles({now: {total, services}, range, baseline}) {
   for (const id of ['current-errors', 'current-error-rate']) $(id).classList.toggle('failing', isFailing);
   setText($('current-latency'), meanCell(total).text);
   setText($('current-percentile'), p95Cell(total).text);
-  const changes = changeCell(total, baseline?.total ?? NO_REQUESTS).text.replaceAll(NONE, '').split(' ');
+  const changes = changeCell(total, baselines.map(report => report.total)).text.replaceAll(NONE, '').split(' ');
   for (const [i, label] of document.querySelectorAll('.change').entries()) setText(label, changes[i] ?? '');
   const noRate = services.every(({silentSince}) => silentSince) ? 'no data' : 'needs a minute';
   for (const label of document.querySelectorAll('.rate-window')) setText(label, rate ? `${rate.minutes} min mean` : noRate);

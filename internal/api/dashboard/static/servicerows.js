@@ -24,7 +24,7 @@ import {join} from './traffic.js';
 /** After this long, a silent service is more likely to be retired than part of an incident. */
 const RETIRED_MS = 24 * 3_600_000;
 
-/** Smaller changes of the latency are normal, and would keep the rows moving. */
+/** Smaller changes of the latency are not marked. */
 const NOTABLE_CHANGE = 1.3;
 
 /** @type {Record<string, string>} */
@@ -43,9 +43,6 @@ function notableShare(figures) {
   return share >= 0.01 ? share : 0;
 }
 
-/** @type {(now: Figures & Failure & {mayBeFailing?: boolean}) => number} */
-const failingRank = now => (now.failing || now.mayBeFailing ? 1 + (shareOf(now, 'errors', 'unknown').value ?? 0) : 0);
-
 /**
  * Sorts by descending ranks, of which the first that differs decides, and then by label.
  * @type {<T extends {label: string}>(rows: T[], ranksOf: (row: T) => number[]) => T[]}
@@ -59,20 +56,24 @@ function sortByRanks(rows, ranksOf) {
 
 /**
  * Returns the services in the order for an incident: those that are or may be failing, the silent ones, those that have
- * become slower, the long silent ones, and those that failed within the range.
+ * become slower, the long silent ones, and those that failed within the range. Smaller changes of the latency come last.
  * @type {(traffic: Traffic) => ServiceRow[]}
  */
-export function listServices({now: state, range: whole, baseline}) {
-  const lists = [whole.services, state.services, baseline?.services];
-  const rows = join(lists, ({protocol, job}) => JSON.stringify({protocol, job})).map(([key, [range, now, before]]) => {
-    const change = changeCell(now, before);
-    if (state.step === 'minute' && Number(change.sortKey) >= NOTABLE_CHANGE) change.className = 'slow';
-    return {...JSON.parse(key), label: serviceLabel(JSON.parse(key)), range, now, change};
-  });
+export function listServices({now: state, range: whole, baselines}) {
+  const lists = [whole.services, state.services, ...baselines.map(({services}) => services)];
+  const rows = join(lists, ({protocol, job}) => JSON.stringify({protocol, job})).map(
+    ([key, [range, now, ...before]]) => {
+      const change = changeCell(now, before);
+      if (state.step === 'minute' && Number(change.sortKey) >= NOTABLE_CHANGE) change.className = 'slow';
+      return {...JSON.parse(key), label: serviceLabel(JSON.parse(key)), range, now, change};
+    },
+  );
   return sortByRanks(rows, ({range, now, change}) => {
     const silent = now.silentSince ? 1 / (Date.parse(state.at) - Date.parse(now.silentSince)) : 0; // the latest is first
-    const slower = change.className === 'slow' ? change.sortKey : 0;
-    return [failingRank(now), silent > 1 / RETIRED_MS ? silent : 0, slower, silent, Math.sign(notableShare(range))];
+    const slower = Math.max(change.sortKey ?? 1, 1);
+    const failing = now.failing || now.mayBeFailing ? 1 + (shareOf(now, 'errors', 'unknown').value ?? 0) : 0;
+    const urgent = [Number(now.failing ?? 0), failing, silent > 1 / RETIRED_MS ? silent : 0];
+    return [...urgent, change.className === 'slow' ? slower : 0, silent, Math.sign(notableShare(range)), slower];
   });
 }
 
@@ -119,7 +120,7 @@ export function serviceCells({label, range, now, change}, at, href) {
 }
 
 /**
- * Returns the cells of a service's routes or nodes. Those that are failing come first, then those that failed in the
+ * Returns the cells of a service's routes or nodes. Those that are failing come first, by their errors, then those that failed in the
  * range, and then the busiest. Routes are links to the result of hrefOf.
  * @type {(traffic: Traffic, field: 'routes' | 'nodes', hrefOf: (name: string) => string) => Cell[][]}
  */
@@ -129,7 +130,11 @@ export function partCells(traffic, field, hrefOf) {
   const rows = join(lists, ({name = ''}) => name).map(([name, [range, now, lastHour]]) => {
     return {name, label: printable(name) || '(no node)', range, now, lastHour};
   });
-  const sorted = sortByRanks(rows, ({range, now}) => [failingRank(now), notableShare(range), Number(range.requests)]);
+  const sorted = sortByRanks(rows, ({range, now}) => [
+    now.failing ? 1 + Number(now.errors) : 0,
+    notableShare(range),
+    Number(range.requests),
+  ]);
   return sorted.map(({name, label, range, now, lastHour}) => {
     /** @type {(figures: Part) => Cell[]} the histogram can have other names than the counter */
     const cells = figures =>

@@ -35,9 +35,10 @@ import {addDays, dateOf} from './periods.js';
  */
 
 /**
- * The reports of one refresh. now has the state, and previous is the hour before it. baseline is what its latency is
- * compared with. lastHour has a service's routes and nodes by minute. The last three are null if they are not stored.
- * @typedef {{now: Report, range: Report, previous: ?Report, baseline: ?Report, lastHour: ?Report}} Traffic
+ * The reports of one refresh. now has the state, previous the hour of minutes before it, and lastHour the minutes of a
+ * service's routes and nodes. The last two are null if they are not stored. The latency now is compared with the first
+ * of baselines that has enough requests, because a new service has no earlier hour.
+ * @typedef {{now: Report, range: Report, previous: ?Report, lastHour: ?Report, baselines: Report[]}} Traffic
  */
 
 const HOUR_MS = 3_600_000;
@@ -76,17 +77,18 @@ export async function readTraffic({tenant, job, protocol, route, at, range, byMi
   const to = at && shift(now.at, 1); // the server rounds both bounds outward
   const from =
     range.step === 'day' ? addDays(dateOf(now.at), 1 - range.count) : shift(now.at, (1 - range.count) * HOUR_MS);
-  const hourBefore = {step: now.step, from: shift(now.from, -HOUR_MS), to: now.from};
-  const yesterday = {step: 'hour', from: shift(now.at, -24 * HOUR_MS), to: shift(now.at, 1 - 24 * HOUR_MS)};
-  const partsFrom = Math.max(Date.parse(hourBefore.from), Date.parse(now.routeMinutesFrom ?? ''));
+  const earlierHour = withYesterday ? shift(now.at, -24 * HOUR_MS) : shift(now.from, -HOUR_MS);
+  const firstMinute = shift(now.from, -HOUR_MS);
+  const partsFrom = Math.max(Date.parse(firstMinute), Date.parse(now.routeMinutesFrom ?? ''));
   const hasParts = hasMinutes && by && partsFrom <= Date.parse(now.from);
-  const [whole, previous, other, lastHour] = await Promise.all([
+  const [whole, previous, hour, lastHour] = await Promise.all([
     readRetained({step: range.step, from, to, by, route: byMinute && hasParts ? '' : route}),
-    hasMinutes ? readRetained(hourBefore) : readIfRetained(hourBefore),
-    withYesterday ? readIfRetained(yesterday) : null,
-    hasParts ? readRetained({step: 'minute', from: new Date(partsFrom).toISOString(), to, by, route}) : null,
+    hasMinutes ? readRetained({step: 'minute', from: firstMinute, to: now.from}) : null,
+    readIfRetained({step: 'hour', from: earlierHour, to: shift(earlierHour, 1)}),
+    hasParts ? readRetained({step: 'minute', from: new Date(partsFrom).toISOString(), to: now.to, by, route}) : null,
   ]);
-  return {now, range: whole, previous, baseline: withYesterday ? other : previous, lastHour};
+  const baselines = [hour, withYesterday ? null : previous].filter(report => report !== null);
+  return {now, range: whole, previous, baselines, lastHour};
 }
 
 /** @type {Service & Part} */

@@ -34,21 +34,21 @@ test('services that may be failing come first, then the silent and the slower on
     stalled: {meanMs: 200},
   }).map(([job, values]) => figures({job, protocol: 'http', ...values}));
   const baseline = {services: services.map(({job}) => figures({job, protocol: 'http', meanMs: 10}))};
-  const rows = listServices({now: {at: NOW, step: 'minute', services}, range: {services: []}, baseline});
+  const rows = listServices({now: {at: NOW, step: 'minute', services}, range: {services: []}, baselines: [baseline]});
   assert.deepEqual(
     rows.map(row => `${row.label}|${statusCell(row.now, NOW).text}`),
     [
       'down|Failing',
-      'unsure|May be failing',
       'degraded|Failing',
       'partly|Failing: /refund',
+      'unsure|May be failing',
       'stopped|No data for 8 min',
       'gone|No data for 10 h',
       'stalled|',
       'lagging|',
       'retired|No data for 25 h',
-      'busy|',
       'calm|',
+      'busy|',
       'doubtful|',
     ],
   );
@@ -63,7 +63,7 @@ test('a few slow requests do not make a service slower', () => {
     [{requests: 30, meanMs: 400, p95AtMostMs: 25}, '×20 ×1.0', 1],
     [{requests: 19, meanMs: 400, p95AtMostMs: 10_000}, '–', null],
   ]) {
-    const cell = changeCell(figures(now), before);
+    const cell = changeCell(figures(now), [figures({requests: 19, meanMs: 1}), before]);
     assert.deepEqual([cell.text, cell.sortKey], [text, sortKey]);
   }
 });
