@@ -71,7 +71,7 @@ func TestDashboardDiagnosis(t *testing.T) {
 	b.wait(`text('#service-status')`, "Failing since 22:27 · /export")
 	followService(b, "shop")
 	const routes = `[text('#routes tr:has(.failing) th'), ...rows('#routes').map(row => row[0] + '|' + row[9])]`
-	b.wait(routes, `["/refund","/refund|since 22:20","/earlier|–","/recovered|last at 22:19"]`)
+	b.wait(routes, `["/refund","/refund|since 22:20, last at 22:50","/earlier|–","/recovered|last at 22:19"]`)
 	b.run(`all('#routes a').find(link => link.textContent === '/recovered').click()`)
 	b.wait(`text('#route-name, #requests-title')`, "/recovered|Requests per minute")
 	b.checkLayouts("routes")

@@ -161,7 +161,7 @@ func testDashboardServices(t *testing.T) {
 		followService(b, name)
 	}
 	b.wait(`[rows('#routes'), rows('#hosts')]`,
-		`[[["/items/{id}","10","10","100%","7 ms","10","10","100%","7 ms","since 12:30","500: 10"]],[]]`)
+		`[[["/items/{id}","10","10","100%","7 ms","10","10","100%","7 ms","since 12:30, last at 12:30","500: 10"]],[]]`)
 
 	points := []httpPoint{{service: "dup", route: "/", status: "200", count: 1}} // its conventions now disagree
 	for i := range 550 {

@@ -1,7 +1,7 @@
 // The cluster view. Behind a load balancer, any node can serve a request, so all numbers come from the node counters
 // in the store.
 
-import {get} from './api.js';
+import {APIError, get} from './api.js';
 import {Chart, swatchClass} from './chart.js';
 import {$, setRows, setText} from './dom.js';
 import {
@@ -105,7 +105,7 @@ async function readCounters(name, signal) {
     return (await get(`v1/nodes/${encodeURIComponent(name)}/counters`, {}, signal)).counters;
   } catch (error) {
     if (error.status === 404) return {}; // a new node has not committed any counters yet
-    throw error;
+    throw error.status === 503 ? new APIError(503, 'The nodes’ request figures cannot be read') : error;
   }
 }
 

@@ -13,6 +13,9 @@ export const UNKNOWN_CELL = {text: NONE, sortKey: null, className: 'muted'};
 /** A rate usually covers this many minutes. */
 const RATE_MINUTES = 5;
 
+/** Smaller changes of the latency are not marked. */
+const NOTABLE_CHANGE = 1.3;
+
 /** @type {(figures: Figures) => boolean} the mean of few requests depends too much on any one of them */
 const isComparable = ({requests, meanMs}) => Number(requests) >= 20 && meanMs !== undefined;
 
@@ -103,5 +106,5 @@ export function changeCell(now, baselines) {
   const text = [mean, p95].map(factor =>
     factor ? `×${factor < 10 && factor >= 1 ? factor.toFixed(1) : factor}` : NONE,
   );
-  return {text: text.join(' '), sortKey, className: 'muted'};
+  return {text: text.join(' '), sortKey, className: Number(sortKey) >= NOTABLE_CHANGE ? 'slow' : 'muted'};
 }

@@ -27,7 +27,11 @@ const ONLY_READS_WORK = 'Reads work, but writes are refused.';
 /** @type {(works: string, action: string, guide: keyof typeof GUIDES) => Step} */
 const step = (works, action, guide) => ({works, action, guide: GUIDES[guide]});
 
-export const NO_ANSWER = step('It is unknown what works.', 'Run quipu health for each node.', 'clusterDown');
+export const NO_ANSWER = step(
+  'It is unknown what works.',
+  'Run quipu health --server ADDRESS for each node.',
+  'clusterDown',
+);
 
 /** @type {(nodes: Node[], type?: Intl.ListFormatType) => string} */
 const names = (nodes, type) => new Intl.ListFormat('en-GB', {type}).format(nodes.map(node => node.name));

@@ -154,7 +154,7 @@ function showWarnings(warnings) {
   });
 }
 
-function showTiles({now: {total, services}, range, baselines}) {
+function showTiles({now: {total, services, step}, range, baselines}) {
   const ids = ['total-requests', 'total-errors', 'total-error-rate', 'total-latency', 'total-percentile'];
   for (const [i, {text}] of [...countCells(range.total), p95Cell(range.total)].entries()) setText($(ids[i]), text);
 
@@ -166,8 +166,11 @@ function showTiles({now: {total, services}, range, baselines}) {
   for (const id of ['current-errors', 'current-error-rate']) $(id).classList.toggle('failing', isFailing);
   setText($('current-latency'), meanCell(total).text);
   setText($('current-percentile'), p95Cell(total).text);
-  const changes = changeCell(total, baselines.map(report => report.total)).text.replaceAll(NONE, '').split(' ');
-  for (const [i, label] of document.querySelectorAll('.change').entries()) setText(label, changes[i] ?? '');
+  const change = changeCell(total, baselines.map(report => report.total));
+  for (const [i, label] of document.querySelectorAll('.change').entries()) {
+    setText(label, change.text.replaceAll(NONE, '').split(' ')[i] ?? '');
+    label.classList.toggle('slow', step === 'minute' && change.className === 'slow');
+  }
   const noRate = services.every(({silentSince}) => silentSince) ? 'no data' : 'needs a minute';
   for (const label of document.querySelectorAll('.rate-window')) setText(label, rate ? `${rate.minutes} min mean` : noRate);
 }

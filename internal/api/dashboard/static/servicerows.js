@@ -24,9 +24,6 @@ import {join} from './traffic.js';
 /** After this long, a silent service is more likely to be retired than part of an incident. */
 const RETIRED_MS = 24 * 3_600_000;
 
-/** Smaller changes of the latency are not marked. */
-const NOTABLE_CHANGE = 1.3;
-
 /** @type {Record<string, string>} */
 const OUTCOME_CLASSES = {success: '', error: 'bad', unknown: 'warning'};
 
@@ -64,7 +61,7 @@ export function listServices({now: state, range: whole, baselines}) {
   const rows = join(lists, ({protocol, job}) => JSON.stringify({protocol, job})).map(
     ([key, [range, now, ...before]]) => {
       const change = changeCell(now, before);
-      if (state.step === 'minute' && Number(change.sortKey) >= NOTABLE_CHANGE) change.className = 'slow';
+      if (state.step !== 'minute') change.className = 'muted';
       return {...JSON.parse(key), label: serviceLabel(JSON.parse(key)), range, now, change};
     },
   );
@@ -151,8 +148,8 @@ export function partCells(traffic, field, hrefOf) {
 
 /** @type {(now: Part, lastHour: Part) => Cell} */
 function errorTimeCell(now, {lastError}) {
-  if (now.failingSince) return {text: sinceText(now), sortKey: Date.parse(now.failingSince), className: 'bad'};
-  return lastError ? {text: `last at ${clockOf(lastError)}`, sortKey: Date.parse(lastError)} : UNKNOWN_CELL;
+  const text = [sinceText(now), lastError && `last at ${clockOf(lastError)}`].filter(Boolean).join(', ');
+  return lastError ? {text, sortKey: Date.parse(lastError), className: now.failing ? 'bad' : ''} : UNKNOWN_CELL;
 }
 
 /**

@@ -71,7 +71,7 @@ test('each problem of a running node has its own step', () => {
       'Correct the clock or, if it is right, confirm the downtime.', 'confirm-a-long-downtime'],
     [raft('n1', {}), unready('the node is stopping'), 'Unavailable', 'Requests through n1 may fail.',
       'If this lasts, read the log of n1.', 'a-node-is-down'],
-    [raft('n1', {}), null, 'Degraded', 'Requests may time out.', 'Run quipu health for each node.', 'requests-fail'],
+    [raft('n1', {}), null, 'Degraded', 'Requests may time out.', 'Run quipu health --server ADDRESS for each node.', 'requests-fail'],
   ]);
 });
 
@@ -103,6 +103,11 @@ test('a table store needs one node, an owner for each shard, and its database', 
 });
 
 test('without an answer, the page claims nothing', () => {
-  const want = ['Unknown', 'It is unknown what works.', 'Run quipu health for each node.', 'the-cluster-is-down'];
+  const want = [
+    'Unknown',
+    'It is unknown what works.',
+    'Run quipu health --server ADDRESS for each node.',
+    'the-cluster-is-down',
+  ];
   assert.deepEqual(summary(UNKNOWN_HEALTH), want);
 });
