@@ -1,8 +1,9 @@
 package httpapi
 
 import (
+	"bytes"
 	"context"
-	jsonv1 "encoding/json"
+	"encoding/json/jsontext"
 	"errors"
 	"fmt"
 	"net/http"
@@ -12,6 +13,7 @@ import (
 
 	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/api/httpconn"
+	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/pool"
 	"github.com/quipudb/quipu/internal/store"
 	"github.com/quipudb/quipu/internal/wire"
@@ -35,9 +37,13 @@ const fieldHeader = "Quipu-Field"
 func parseItems(ctx context.Context, gate *httpconn.DecodeGate, body []byte, id store.RequestID) ([]store.Op, error) {
 	ticket := gate.Ticket()
 	defer ticket.Release()
-	var ops []store.Op
-	err := decodeArray(body, "items", itemJSON{}, func(i int, item *itemJSON) error {
+	ops := make([]store.Op, 0, min(bytes.Count(body, []byte("{")), len(body)/len(`{"id":1,"tenant":1}`), limit.BatchOps))
+	var decoder itemDecoder
+	err := readArray(body, "items", func(d *jsontext.Decoder, i int) error {
+		item, err := decoder.read(d)
 		switch {
+		case err != nil:
+			return decodeError(err)
 		case item.ID == "":
 			return missingValueError(fmt.Sprint(i, "/id"))
 		case item.Tenant == "":
@@ -60,7 +66,7 @@ func parseItems(ctx context.Context, gate *httpconn.DecodeGate, body []byte, id 
 			return elementError(err, "", "item", i)
 		}
 		return ticket.Pace(ctx, i, &op)
-	}, onlyIgnoreCase)
+	})
 	return ops, err
 }
 
@@ -137,8 +143,39 @@ type itemJSON struct {
 	Tenant wire.ID  `json:"tenant,case:ignore" minLength:"1"`
 }
 
-// onlyIgnoreCase keeps "case:ignore" from also ignoring underscores and dashes. It would take MongoDB's "_id" for "id".
-var onlyIgnoreCase = jsonv1.MatchCaseSensitiveDelimiter(true)
+// itemDecoder reads the tokens of an itemJSON, which is faster than json.UnmarshalDecode and allocates less.
+type itemDecoder struct {
+	textReader
+	tenant string // of the last item
+}
+
+func (r *itemDecoder) read(d *jsontext.Decoder) (item itemJSON, err error) {
+	var hasID, hasTenant bool
+	err = wire.EachMember(d, func(name []byte) error {
+		var target *wire.ID
+		var isRepeated bool
+		switch {
+		case bytes.EqualFold(name, []byte("id")):
+			target, isRepeated, hasID = &item.ID, hasID, true
+		case bytes.EqualFold(name, []byte("tenant")):
+			target, isRepeated, hasTenant = &item.Tenant, hasTenant, true
+		default:
+			return d.SkipValue()
+		}
+		if isRepeated { // in another case
+			return &jsontext.SyntacticError{JSONPointer: d.StackPointer(), Err: jsontext.ErrDuplicateName}
+		}
+		text, err := r.readID(d, r.readString)
+		*target = wire.ID(text)
+		return err
+	})
+	// A tenant's name can outlive the request, and must not keep the other strings in memory.
+	if string(item.Tenant) != r.tenant {
+		r.tenant = strings.Clone(string(item.Tenant))
+	}
+	item.Tenant = wire.ID(r.tenant)
+	return item, err
+}
 
 type messageJSON struct {
 	Message string `json:"message"`

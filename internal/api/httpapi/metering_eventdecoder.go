@@ -5,7 +5,6 @@ import (
 	"encoding/json/jsontext"
 	"encoding/json/v2"
 	"reflect"
-	"strings"
 	"time"
 
 	"github.com/quipudb/quipu/clients/go/quipu"
@@ -13,21 +12,17 @@ import (
 	"github.com/quipudb/quipu/internal/wire"
 )
 
-const (
-	maxEventLabels = quipu.MaxNameBytes // a series name has no room for more
-	textBlockBytes = 4 << 10
-)
+const maxEventLabels = quipu.MaxNameBytes // a series name has no room for more
 
 // eventDecoder decodes and validates events, whose schema is eventJSON. Like json.Unmarshal, it
 // treats null as an omitted value, which leaves it to rejectNulls.
 //
-// It reads tokens, so that an event needs no allocation of its own. The strings of several events
-// share memory, so code that keeps one beyond the request must clone it.
+// It reads tokens, so that an event needs no allocation of its own.
 type eventDecoder struct {
 	last eventFields // the most recently decoded event
 
-	text      strings.Builder // holds the most recent strings
-	times     []time.Time     // holds the targets of usage.Event.Time
+	textReader
+	times     []time.Time // holds the targets of usage.Event.Time
 	validator usage.Validator
 }
 
@@ -98,61 +93,6 @@ func (ed *eventDecoder) readValue(d *jsontext.Decoder) error {
 	}
 	ed.last.HasValue = true
 	return nil
-}
-
-func (ed *eventDecoder) readString(d *jsontext.Decoder) (string, error) {
-	value, err := d.ReadValue()
-	if err != nil {
-		return "", err
-	}
-	switch value.Kind() {
-	case '"':
-		content, err := wire.Unquote(value)
-		return ed.newString(content), err
-	case 'n':
-		return "", nil
-	default:
-		return "", &json.SemanticError{JSONPointer: d.StackPointer(), GoType: reflect.TypeFor[string]()}
-	}
-}
-
-// readNonEmpty reads a wire.NonEmpty.
-func (ed *eventDecoder) readNonEmpty(d *jsontext.Decoder) (string, error) {
-	isString := d.PeekKind() == '"'
-	s, err := ed.readString(d)
-	if err == nil && isString && s == "" {
-		return "", &json.SemanticError{JSONPointer: d.StackPointer(), Err: wire.ErrEmptyString}
-	}
-	return s, err
-}
-
-// readID reads a wire.ID or a wire.NonEmptyID. It leaves strings and nulls to readText.
-func (ed *eventDecoder) readID(d *jsontext.Decoder, readText func(*jsontext.Decoder) (string, error)) (string, error) {
-	if kind := d.PeekKind(); kind == '"' || kind == 'n' {
-		return readText(d)
-	}
-	value, err := d.ReadValue()
-	if err != nil {
-		return "", err
-	}
-	if value.Kind() != '0' {
-		return "", &json.SemanticError{JSONPointer: d.StackPointer(), GoType: reflect.TypeFor[wire.ID]()}
-	}
-	if err := wire.CheckIDNumber(value); err != nil {
-		return "", &json.SemanticError{JSONPointer: d.StackPointer(), Err: err}
-	}
-	return ed.newString(value), nil
-}
-
-// newString returns string(b), with one allocation for many calls.
-func (ed *eventDecoder) newString(b []byte) string {
-	if ed.text.Len()+len(b) > textBlockBytes {
-		ed.text.Reset()
-		ed.text.Grow(textBlockBytes)
-	}
-	start := ed.text.Len()
-	ed.text.Write(b)
-	return ed.text.String()[start:]
 }
 
 // event validates and returns the most recently decoded event.

@@ -75,6 +75,18 @@ var decoders = sync.Pool{New: func() any { return new(jsontext.Decoder) }}
 func decodeArray[T any](
 	body []byte, noun string, defaults T, visit func(i int, elem *T) error, opts ...json.Options,
 ) error {
+	elem := new(T)
+	return readArray(body, noun, func(d *jsontext.Decoder, i int) error {
+		*elem = defaults
+		if err := json.UnmarshalDecode(d, elem); err != nil {
+			return decodeError(err)
+		}
+		return visit(i, elem)
+	}, opts...)
+}
+
+// readArray is like decodeArray, but leaves the tokens of each element to readNext.
+func readArray(body []byte, noun string, readNext func(d *jsontext.Decoder, i int) error, opts ...json.Options) error {
 	d := decoders.Get().(*jsontext.Decoder)
 	d.Reset(bytes.NewBuffer(body), opts...)
 	defer func() {
@@ -87,15 +99,7 @@ func decodeArray[T any](
 		}
 		return quipu.Invalid("body", "must be an array of %s, as in [{...}]", noun)
 	}
-	elem := new(T)
-	err := eachElement(d, "body", noun, limit.BatchOps, func(i int) error {
-		*elem = defaults
-		if err := json.UnmarshalDecode(d, elem); err != nil {
-			return decodeError(err)
-		}
-		return visit(i, elem)
-	})
-	if err != nil {
+	if err := eachElement(d, "body", noun, limit.BatchOps, func(i int) error { return readNext(d, i) }); err != nil {
 		return err
 	}
 	if _, err := d.ReadToken(); !errors.Is(err, io.EOF) {
