@@ -13,6 +13,9 @@ import (
 
 const docPath = "docs/reference/benchmarks.md"
 
+// readmeTable is the table for the README. It repeats results of docPath, which names their commit.
+const readmeTable = "front/readme"
+
 func writeDocument() error {
 	files, err := generateDocument()
 	if err != nil {
@@ -26,7 +29,7 @@ func writeDocument() error {
 	return nil
 }
 
-// generateDocument returns the page and its charts by path, as the recorded results define them.
+// generateDocument returns the pages and their charts by path, as the recorded results define them.
 func generateDocument() (map[string]string, error) {
 	results, err := readResults(os.DirFS(h.ResultsDir))
 	if err != nil {
@@ -39,37 +42,43 @@ func generateDocument() (map[string]string, error) {
 			header(first, "commit"), header(first, "goos"), header(first, "goarch"), header(first, "cpus")),
 	}
 	for name, t := range tables {
-		recorded := results[scenarioOf(name)]
+		recorded, published := results[scenarioOf(name)]
+		if !published {
+			continue
+		}
 		if blocks[name], err = t.render(recorded); err != nil {
 			return nil, fmt.Errorf("table %s: %w", name, err)
 		}
-		if commit := header(recorded, "commit"); commit != header(first, "commit") {
+		if commit := header(recorded, "commit"); commit != header(first, "commit") && name != readmeTable {
 			blocks[name] += fmt.Sprintf("\nRecorded at commit `%.8s`.\n", commit)
 		}
 	}
 	if blocks[featuresScenario], err = featuresBlock(featureList, results[featuresScenario]); err != nil {
 		return nil, fmt.Errorf("table %s: %w", featuresScenario, err)
 	}
-	doc, err := os.ReadFile(docPath)
-	if err != nil {
-		return nil, err
-	}
-	var found []string
-	page := blockPattern.ReplaceAllStringFunc(string(doc), func(block string) string {
-		name := blockPattern.FindStringSubmatch(block)[1]
-		found = append(found, name)
-		return fmt.Sprintf("<!-- generated: %s -->\n\n%s\n<!-- end -->", name, blocks[name])
-	})
-	slices.Sort(found)
-	if want := slices.Sorted(maps.Keys(blocks)); !slices.Equal(found, want) {
-		return nil, fmt.Errorf("%s has the generated blocks %q, want %q", docPath, found, want)
-	}
-	return map[string]string{
-		docPath:                      page,
+	files := map[string]string{
 		"docs/images/comparison.svg": comparisonChart(results["single"], results["batched"]),
 		"docs/images/failover.svg":   failoverChart(results["failover"]),
 		"docs/images/scaling.svg":    scalingChart(results["scaling"]),
-	}, nil
+	}
+	pages := []string{docPath, "README.md"}
+	var found []string
+	for _, path := range pages {
+		page, err := os.ReadFile(path)
+		if err != nil {
+			return nil, err
+		}
+		files[path] = blockPattern.ReplaceAllStringFunc(string(page), func(block string) string {
+			name := blockPattern.FindStringSubmatch(block)[1]
+			found = append(found, name)
+			return fmt.Sprintf("<!-- generated: %s -->\n\n%s\n<!-- end -->", name, blocks[name])
+		})
+	}
+	slices.Sort(found)
+	if want := slices.Sorted(maps.Keys(blocks)); !slices.Equal(found, want) {
+		return nil, fmt.Errorf("%q have the generated blocks %q, want %q", pages, found, want)
+	}
+	return files, nil
 }
 
 // blockPattern matches a generated part of the page, with the comments around it.

@@ -141,5 +141,5 @@ func (s *site) quipu(args ...string) string {
 
 // psql runs a statement with PostgreSQL's own client, and returns its output.
 func (s *site) psql(statement string) string {
-	return h.Run(filepath.Join(s.db.binDir, "psql"), "--no-psqlrc", "--command", statement, s.db.url)
+	return h.Run(h.Postgres.Program("psql"), "--no-psqlrc", "--command", statement, s.db.url)
 }

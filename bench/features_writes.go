@@ -116,7 +116,7 @@ func createJobSchema(s *site) { h.Must(s.db.Exec(jobSchema)) }
 func addWithCommands(s *site) {
 	for i, name := range s.names {
 		if value := fmt.Sprint(s.values[i]); s.kind == redisPeer {
-			h.Run("redis-cli", "-p", h.Port(s.RESP), "INCRBY", name, value)
+			h.Run(h.Redis.Program("redis-cli"), "-p", h.Port(s.RESP), "INCRBY", name, value)
 		} else {
 			s.quipu("add", name, value)
 		}

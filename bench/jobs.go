@@ -121,7 +121,11 @@ func (j job) onQuipu(b *h.Build, nodes int, connect connectFunc) h.Metrics {
 }
 
 func (j job) writes(t h.Target, tenant string) h.Writes {
-	return h.Writes{Target: t, Tenant: h.NewTenant(tenant, j.kind, j.customers), Batch: j.batch, ID: h.UUIDv7}
+	w := h.Writes{Target: t, Tenant: h.NewTenant(tenant, j.kind, j.customers), Batch: j.batch, ID: h.UUIDv7}
+	if j.kind == h.Items {
+		w.ID = h.UUIDv4 // unlike request IDs, items such as visitors arrive in no order
+	}
+	return w
 }
 
 // prepare warms up a server, and returns an argument for Measure.

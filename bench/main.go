@@ -33,6 +33,7 @@ var scenarios = []h.Scenario{
 		Define: features, Summarize: summarizeFeatures,
 	},
 
+	{Name: "front", Summary: "a Go service on Redis and on PostgreSQL", Rounds: 3, TestOnly: true, Define: front},
 	{Name: "busy-month", Summary: "month with 8 million events", Rounds: 1, TestOnly: true, Define: busyMonth},
 	{Name: "billing", Summary: "a consume with its event, and two calls", Rounds: 3, TestOnly: true, Define: billing},
 	{Name: "capacity", Summary: "a million customers", Rounds: 3, TestOnly: true, Define: capacity},
@@ -45,7 +46,7 @@ var scenarios = []h.Scenario{
 
 func main() {
 	updateTables := flag.Bool("tables", false,
-		"run nothing, and generate the tables and charts of "+docPath+" from "+h.ResultsDir)
+		"run nothing, and generate the tables and charts of the docs from "+h.ResultsDir)
 	flag.Parse()
 	if *updateTables {
 		h.ChdirToRoot()

@@ -7,8 +7,8 @@ import (
 	"fmt"
 	"iter"
 	"os"
-	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"syscall"
 
@@ -138,34 +138,46 @@ func (db *postgres) connect(w h.Writes, _ int) h.Client {
 type postgres struct {
 	*h.Process
 	*sql.DB
-	binDir, dir string
-	password    string
-	url         string
-	user        *syscall.Credential // nil for the current user
+	dir, password, url string
 }
 
 // newPostgres returns a server that has no tables, and is not started yet.
 func newPostgres() *postgres {
-	db := &postgres{password: rand.Text(), binDir: strings.TrimSpace(h.Run("pg_config", "--bindir")), dir: postgresDir()}
-	if os.Getuid() == 0 { // PostgreSQL refuses to run as root
-		const nobody = 65534
-		db.user = &syscall.Credential{Uid: nobody, Gid: nobody}
-		h.Check(os.Chown(db.dir, nobody, nobody))
-	}
+	db := &postgres{password: rand.Text(), dir: postgresDir()}
 	passwordFile := filepath.Join(db.dir, "password")
 	h.Check(os.WriteFile(passwordFile, []byte(db.password), 0o644)) // the directory is private
-	cmd := exec.Command(filepath.Join(db.binDir, "initdb"), "--username=postgres", "--auth=md5",
-		"--pwfile", passwordFile, "--no-locale", filepath.Join(db.dir, "data"))
-	cmd.SysProcAttr = &syscall.SysProcAttr{Credential: db.user}
-	h.Output(cmd)
+	h.Run(db.command("initdb", "--username=postgres", "--auth=md5", "--pwfile", passwordFile, "--no-locale")...)
 	return db
 }
 
-// postgresDir returns a new directory for a server. Another user could not reach h.TempDir.
+// newStandby returns a standby of a running server. It is not started yet.
+func (db *postgres) newStandby() *postgres {
+	standby := &postgres{password: db.password, dir: postgresDir()}
+	h.Run(standby.command("pg_basebackup", "--dbname", db.url, "--write-recovery-conf", "--checkpoint=fast")...)
+	return standby
+}
+
+// postgresDir returns a new directory that belongs to the server's user.
 func postgresDir() string {
-	dir := h.Must(os.MkdirTemp("", "quipu-bench-postgres-"))
-	h.Cleanup(func() { _ = os.RemoveAll(dir) }) // at worst, a temporary directory remains
+	dir := h.TempDir()
+	if os.Getuid() == 0 {
+		h.Run("chown", "nobody", dir)
+	}
 	return dir
+}
+
+// asNobody runs a program of PostgreSQL, which refuses to run as root. The capability lets it reach its installation
+// in root's home. The secure bit makes access(2) respect the capability too.
+const asNobody = "setpriv --reuid nobody --regid nogroup --clear-groups --securebits +no_setuid_fixup " +
+	"--inh-caps +dac_read_search --ambient-caps +dac_read_search"
+
+// command returns the command line for a program that works on the server's data.
+func (db *postgres) command(program string, args ...string) []string {
+	args = slices.Concat([]string{h.Postgres.Program(program), "-D", filepath.Join(db.dir, "data")}, args)
+	if os.Getuid() == 0 {
+		return append(strings.Fields(asNobody), args...)
+	}
+	return args
 }
 
 // clone copies a server that is not running, which is much faster than newPostgres.
@@ -177,10 +189,11 @@ func (db *postgres) clone() *postgres {
 }
 
 // start starts the server. By default, it syncs each commit before it replies.
-func (db *postgres) start() {
+func (db *postgres) start(flags ...string) {
 	addr := h.Addr()
-	db.Process = h.StartAs(db.user, filepath.Join(db.binDir, "postgres"), "-D", filepath.Join(db.dir, "data"),
+	command := db.command("postgres",
 		"-h", "127.0.0.1", "-p", h.Port(addr), "-k", "", "--shared_buffers=512MB", "--work_mem=64MB", "--jit=off")
+	db.Process = h.Start(append(command, flags...)...)
 	db.url = fmt.Sprintf("postgres://postgres:%s@%s/postgres?sslmode=disable", db.password, addr)
 	db.DB = h.Must(sql.Open("postgres", db.url))
 	db.SetMaxIdleConns(callers) // keeps the connections of a warm-up

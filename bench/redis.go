@@ -16,10 +16,10 @@ import (
 )
 
 // startRedis starts a server that syncs each write before it replies.
-func startRedis(useTLS bool) (h.Target, *h.Process) {
+func startRedis(useTLS bool, flags ...string) (h.Target, *h.Process) {
 	t := h.Target{RESP: h.Addr()}
 	args := []string{
-		"redis-server", "--bind", "127.0.0.1", "--port", h.Port(t.RESP), "--dir", h.TempDir(),
+		h.Redis.Program("redis-server"), "--bind", "127.0.0.1", "--port", h.Port(t.RESP), "--dir", h.TempDir(),
 		"--save", "", "--appendonly", "yes", "--appendfsync", "always",
 	}
 	if useTLS {
@@ -27,7 +27,7 @@ func startRedis(useTLS bool) (h.Target, *h.Process) {
 		args = append(args, "--port", "0", "--tls-port", h.Port(t.RESP), "--tls-auth-clients", "no",
 			"--tls-cert-file", t.Cert.File, "--tls-key-file", t.Cert.KeyFile)
 	}
-	p := h.Start(args...)
+	p := h.Start(append(args, flags...)...)
 	client := t.Redis("")
 	defer client.Close()
 	p.WaitUntil(func() error { return client.Ping(context.Background()).Err() })
@@ -126,11 +126,12 @@ func (l incrLoad) verify(t h.Target) {
 }
 
 func (l incrLoad) run(t h.Target) h.Result {
-	args := strings.Fields(fmt.Sprintf("redis-benchmark --csv -t incr -p %s -c %d -P %d -n %d -r %d",
+	args := strings.Fields(fmt.Sprintf("--csv -t incr -p %s -c %d -P %d -n %d -r %d",
 		h.Port(t.RESP), l.connections, l.batch, l.requests, h.Size(incrCounters)))
 	if t.Cert != nil {
 		args = append(args, "--tls", "--cacert", t.Cert.File)
 	}
+	args = slices.Insert(args, 0, h.Redis.Program("redis-benchmark"))
 	rows := h.Must(csv.NewReader(strings.NewReader(h.Run(args...))).ReadAll())
 	field := func(name string) float64 {
 		return h.Must(strconv.ParseFloat(rows[1][slices.Index(rows[0], name)], 64))

@@ -27,6 +27,17 @@ var tables = map[string]table{
 	"single/cpu":  {"CPU per write, µs", cpuColumns(jobServers), singleRows},
 	"batched":     {"Writes per second", jobColumns, jobRows},
 	"batched/cpu": {"CPU per write, µs", cpuColumns(jobServers), jobRows},
+	"front":       {"Writes per second", slices.Concat(frontServers(1), frontServers(3)), frontRows},
+	"front/cpu":   {"CPU per write, µs", cpuColumns(frontServers(3)), frontRows},
+	readmeTable: {
+		corner: "Writes per second",
+		columns: []string{
+			"Quipu | server=quipu servers=3",
+			"Go service on Redis | server=redis servers=3",
+			"Go service on PostgreSQL | server=postgres servers=3",
+		},
+		rows: frontRows,
+	},
 	"shared": {
 		corner:  "Calls per second",
 		columns: []string{"Quipu | server=quipu", "Quipu, 3 nodes | server=cluster"},
@@ -177,6 +188,8 @@ var (
 	}
 	singleRows = append(slices.Clone(jobRows), "Consume, one busy quota | job=busy-quota")
 
+	frontRows = []string{"One add with an ID | job=add", "One item | job=item", "100 items | job=item-batch"}
+
 	libraryServers = []string{"Quipu | server=quipu", "Redis script | server=redis"}
 	libraryRows    = []string{
 		"Go, 1 goroutine | library=go callers=1",
@@ -205,6 +218,15 @@ var (
 		"Cumulative histograms | histogram=true temporality=cumulative",
 	}
 )
+
+// frontServers returns the columns of the scenario front for a number of servers.
+func frontServers(n int) []string {
+	return []string{
+		fmt.Sprintf("Quipu, %d | server=quipu servers=%[1]d", n),
+		fmt.Sprintf("On Redis, %d | server=redis servers=%[1]d", n),
+		fmt.Sprintf("On PostgreSQL, %d | server=postgres servers=%[1]d", n),
+	}
+}
 
 // cpuColumns returns two columns for each server: its own CPU time, and that of its load generator.
 func cpuColumns(servers []string) (columns []string) {

@@ -14,7 +14,9 @@ kubelet | kube-proxy) package=kubernetes-node version=1.34.3 ;;
 kube-apiserver | kube-controller-manager | kube-scheduler) package=kubernetes-server version=1.34.3 ;;
 nginx) package=nginx version=1.31.1 ;;
 oasdiff) module=github.com/oasdiff/oasdiff version=v1.46.0 ;;
+postgres) package=postgresql version=18.6 ;;
 rclone) package=rclone version=1.73.3 ;;
+redis-server) package=redis-server version=8.8.0 ;;
 shellcheck) package=shellcheck version=0.11.0 ;;
 *)
 	echo "usage: $0 TOOL ARGUMENT..., where TOOL is one of those that the script lists" >&2

@@ -251,6 +251,7 @@ func (s Scenario) run(filter *regexp.Regexp) {
 			}
 		}
 	}
+	reportPeers(out)
 	finishScenario()
 	if len(builds) > 1 {
 		printComparison(builds[0], builds[1])

@@ -44,15 +44,12 @@ type Process struct {
 }
 
 // Start starts a program, which is killed at the end of the scenario.
-func Start(args ...string) *Process { return StartAs(nil, args...) }
-
-// StartAs is like Start, for another user or group. A nil credential changes neither.
-func StartAs(credential *syscall.Credential, args ...string) *Process {
+func Start(args ...string) *Process {
 	log := Must(os.CreateTemp(running.dir, filepath.Base(args[0])+"-*.log"))
 	defer log.Close()
 	cmd := exec.Command(args[0], args[1:]...)
 	cmd.Stdout, cmd.Stderr = log, log
-	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Credential: credential}
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	p := &Process{log: log.Name(), exited: make(chan struct{})}
 
 	// The lock keeps Fatalf from exiting before the process has its cleanup.

@@ -2,8 +2,10 @@ package harness
 
 import (
 	"context"
+	"encoding/json"
 	"fmt"
 	"math/rand/v2"
+	"net/http"
 	"slices"
 	"strconv"
 	"sync/atomic"
@@ -21,6 +23,8 @@ const (
 	Adds     Kind = "add"     // the names are counters
 	Events   Kind = "event"   // the names are the subjects of usage events
 	Consumes Kind = "consume" // the names are quotas
+	// Items are new items, each with an ID of its own. The names are the server's tenants that get them.
+	Items Kind = "item"
 	// BilledConsumes are consumes that carry an event. Each name is both a quota and a subject.
 	BilledConsumes Kind = "billed-consume"
 )
@@ -84,6 +88,10 @@ func (t *Tenant) Verify(target Target) {
 		t.VerifyCounters(target)
 		return
 	}
+	if t.Kind == Items {
+		t.VerifyOverHTTP(target)
+		return
+	}
 	api := target.GoClient(t.Name)
 	defer api.CloseIdle()
 	if t.Kind != Consumes {
@@ -105,6 +113,24 @@ func (t *Tenant) VerifyCounters(target Target) {
 	conn := target.Redis(t.Name)
 	defer conn.Close()
 	Check(t.compare(func(keys []string) []int64 { return Values(conn, keys) }))
+}
+
+// VerifyOverHTTP is like Verify for Adds and Items, but reads each name with one HTTP request.
+func (t *Tenant) VerifyOverHTTP(target Target) {
+	conn := target.DialHTTP()
+	defer conn.Close()
+	Check(t.compare(func(keys []string) (values []int64) {
+		for _, key := range keys {
+			path, field := "/v1/tenants/"+t.Name+"/counters/"+key, "value"
+			if t.Kind == Items {
+				path, field = "/items/"+key+"/count", "count"
+			}
+			var fields map[string]json.RawMessage
+			Check(json.Unmarshal(Must(conn.Do(http.MethodGet, path, nil)), &fields))
+			values = append(values, Must(strconv.ParseInt(string(fields[field]), 10, 64)))
+		}
+		return values
+	}))
 }
 
 // VerifyTotals is like Verify, for values that the caller has read.

@@ -20,7 +20,7 @@ type Writes struct {
 	Tenant *Tenant
 	// Batch is the number of writes per pipeline or HTTP batch. Zero means 1.
 	Batch int
-	// ID returns the next event ID or request ID.
+	// ID returns the next event ID, request ID or item.
 	ID func() string
 	// Name returns the index of the next name. If it is nil, the names are random.
 	Name func() int
@@ -95,7 +95,7 @@ func (w Writes) httpClient(conn *HTTPConn, kinds ...Kind) Client {
 		for _, kind := range kinds {
 			var path string
 			var header []string
-			if len(names) == 1 && kind != Events { // events have only a batch route
+			if len(names) == 1 && kind != Events && kind != Items { // those have only a batch route
 				id := w.ID()
 				path, body = w.encodeSingle(body[:0], kind, w.Tenant.Key(names[0]), id)
 				header = []string{"Idempotency-Key", id}
@@ -127,6 +127,8 @@ func (w Writes) encodeBatch(dst []byte, kind Kind, names []int) (path string, bo
 	switch kind {
 	case Adds:
 		path, prefix, suffix = "/v1/batch", "[", "]"
+	case Items:
+		path, prefix, suffix = "/items", "[", "]"
 	case Events:
 		path, prefix, suffix = "/v1/tenants/"+w.Tenant.Name+"/events", `{"events":[`, "]}"
 	case Consumes, BilledConsumes:
@@ -143,6 +145,8 @@ func (w Writes) appendElement(dst []byte, kind Kind, key, id string) []byte {
 	switch kind {
 	case Events:
 		return appendEvent(dst, key, id)
+	case Items:
+		return appendAll(dst, `{"id":"`, id, `","tenant":"`, key, `"}`)
 	case Consumes, BilledConsumes:
 		dst = appendAll(dst, `{"id":"`, id, `","consume":`)
 		return append(w.appendConsume(dst, kind, key, id), '}')
