@@ -153,13 +153,23 @@ func (h *modelHarness) randomItemBatch() (a, b *store.Batch) {
 	if h.rng.IntN(6) == 0 {
 		name, _ := set()
 		target, _ := set()
-		rare := []store.Op{
-			op(store.OpDelete, name, 0), renameOp(name, target), op(store.OpDropTenant, "", 0),
-			op(store.OpExpire, name, 0, store.Options{Expiry: store.Expiry{Mode: store.ExpirySet, Ms: 500}}),
-			op(store.OpAdd, name, 1), // fails on a set
-		}
-		ops[h.rng.IntN(len(ops))] = rare[h.rng.IntN(len(rare))]
+		ops[h.rng.IntN(len(ops))] = h.disruptiveOp(name, target)
 	}
+	return h.inRandomTenant(ops)
+}
+
+// disruptiveOp returns an operation that removes or renames a set or packed sums, or that fails on them.
+func (h *modelHarness) disruptiveOp(name, target string) store.Op {
+	ops := []store.Op{
+		op(store.OpDelete, name, 0), renameOp(name, target), op(store.OpDropTenant, "", 0),
+		op(store.OpExpire, name, 0, store.Options{Expiry: store.Expiry{Mode: store.ExpirySet, Ms: 500}}),
+		op(store.OpAdd, name, 1),
+	}
+	return ops[h.rng.IntN(len(ops))]
+}
+
+// inRandomTenant returns two copies of a batch that applies ops in one of two tenants. It may be all-or-nothing.
+func (h *modelHarness) inRandomTenant(ops []store.Op) (a, b *store.Batch) {
 	tenant, atomic := []string{"a", "b"}[h.rng.IntN(2)], h.rng.IntN(4) == 0
 	for i := range ops {
 		ops[i].Tenant = tenant
@@ -173,50 +183,58 @@ func (h *modelHarness) randomItemBatch() (a, b *store.Batch) {
 }
 
 // TestItemsAgainstModel checks the results of operations on sets while the filter and the item cache learn
-// and forget. Batches and scans also run during checkpoints, some of which fail.
+// and forget.
 func TestItemsAgainstModel(t *testing.T) {
 	for seed := range uint64(6) {
 		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {
 			h := newMemoryHarness(t, rand.New(rand.NewPCG(seed, 41)))
-			h.opts.CacheBytes = 64 << (10 + 2*(seed%3))
-			h.ledger.SetCacheBytes(h.opts.CacheBytes)
-			h.memory.partLength = func(limit int) int { return h.rng.IntN(limit/4 + 1) }
-			step, mostCached := 0, 0
-			applyBatch := func() {
-				a, b := h.randomItemBatch()
-				h.advanceClock()
-				h.withLoaded(a, func() { h.withoutFetch(func() { h.applyBatch(step, a, b) }) })
-				h.ledger.ContinueScans(t.Context())
+			mostCached := 0
+			h.runLearning(64<<(10+2*(seed%3)), 400, h.randomItemBatch, func() {
 				mostCached = max(mostCached, h.ledger.cache.items.items)
-			}
-			errInjected := errors.New("injected")
-			for ; step < 400; step++ {
-				applyBatch()
-				h.memory.onWrite = func(*kv.WriteSet) error {
-					if applyBatch(); h.rng.IntN(10) == 0 {
-						return errInjected
-					}
-					return nil
-				}
-				if _, _, err := h.ledger.Checkpoint(t.Context()); err != nil && !errors.Is(err, errInjected) {
-					t.Fatal(err)
-				}
-				h.memory.onWrite = nil
-				switch h.rng.IntN(30) {
-				case 0:
-					h.checkpoint()
-					h.checkpoint() // the first call may have been a retry
-					h.reopen()
-				case 1:
-					h.ledger.SetCacheBytes(h.opts.CacheBytes >> h.rng.IntN(4))
-				case 2:
-					h.sweep()
-				}
-			}
-			h.compare(h.ledger)
+			})
 			if mostCached < 100 {
 				t.Errorf("at most %d items were cached, which tests too little", mostCached)
 			}
 		})
 	}
+}
+
+// runLearning applies batches between restarts, sweeps and changes of the cache's limit. Batches and scans also run
+// during checkpoints, some of which fail. It calls inspect after each batch.
+func (h *modelHarness) runLearning(cacheBytes int64, steps int, newBatch func() (a, b *store.Batch), inspect func()) {
+	h.opts.CacheBytes = cacheBytes
+	h.ledger.SetCacheBytes(cacheBytes)
+	h.memory.partLength = func(limit int) int { return h.rng.IntN(limit/4 + 1) }
+	errInjected := errors.New("injected")
+	for step := range steps {
+		applyBatch := func() {
+			a, b := newBatch()
+			h.advanceClock()
+			h.withLoaded(a, func() { h.withoutFetch(func() { h.applyBatch(step, a, b) }) })
+			h.ledger.ContinueScans(h.t.Context())
+			inspect()
+		}
+		applyBatch()
+		h.memory.onWrite = func(*kv.WriteSet) error {
+			if applyBatch(); h.rng.IntN(10) == 0 {
+				return errInjected
+			}
+			return nil
+		}
+		if _, _, err := h.ledger.Checkpoint(h.t.Context()); err != nil && !errors.Is(err, errInjected) {
+			h.t.Fatal(err)
+		}
+		h.memory.onWrite = nil
+		switch h.rng.IntN(30) {
+		case 0:
+			h.checkpoint()
+			h.checkpoint() // the first call may have been a retry
+			h.reopen()
+		case 1:
+			h.ledger.SetCacheBytes(cacheBytes >> h.rng.IntN(4))
+		case 2:
+			h.sweep()
+		}
+	}
+	h.compare(h.ledger)
 }

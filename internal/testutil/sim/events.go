@@ -30,19 +30,40 @@ const eventRecords = naming.HiddenPrefix + "packed/"
 // subjectSums holds the sums of all events that were sent, by subject and hour.
 type subjectSums [8][24]quipu.Decimal
 
+// hasLargeSums reports whether the subjects are so long that only about half of them fit in a node's cache.
+func (s *Sim) hasLargeSums() bool { return s.cfg.Seed%7 == 6 }
+
+// subjectField returns the field of a subject in eventSubjects.
+func (s *Sim) subjectField(subject int) string {
+	if s.hasLargeSums() {
+		return fmt.Sprintf("%0500d", subject)
+	}
+	return fmt.Sprint(subject)
+}
+
+// notePartialSums updates Report.PartialSums. It must be called often, because a restart resets a node's statistics.
+func (s *Sim) notePartialSums() {
+	for _, n := range s.nodes {
+		if s.hasLargeSums() && !s.partialSums && n.isServing() {
+			s.partialSums = n.proc.store.Stats().Ledger.PartialSumMisses > 0
+		}
+	}
+}
+
 // addToSubject returns an operation that adds an event to a random subject and hour.
 func (s *Sim) addToSubject() store.Op {
 	sums := &s.clients.subjectSums
 	subject, hour := s.rng.IntN(len(sums)), s.rng.IntN(len(sums[0]))
 	sums[subject][hour], _ = sums[subject][hour].Add(eventValue)
 	var list store.FieldList
-	list.Add(fmt.Append(nil, subject), store.Cell{Index: uint16(hour), Value: eventValue})
+	list.Add([]byte(s.subjectField(subject)), store.Cell{Index: uint16(hour), Value: eventValue})
 	return list.Op(store.OpAddCells, eventTenant, eventSubjects)
 }
 
 // exerciseEvent counts one event without a request ID. A hidden name, item or field in the same atomic group rejects
 // duplicates, so the client resends the group until it knows that the event was counted.
 func (s *Sim) exerciseEvent(client int, next func()) {
+	s.notePartialSums()
 	s.clients.lastNameSuffix++
 	s.clients.eventSum, _ = s.clients.eventSum.Add(eventValue)
 	id := fmt.Sprint(s.clients.lastNameSuffix)
@@ -142,7 +163,7 @@ func (n *node) checkPackedRecords(want int) error {
 func (n *node) checkSubjects(sums *subjectSums) error {
 	var want []store.ListEntry
 	for subject, hours := range sums {
-		field := store.ListEntry{Name: fmt.Sprint(subject)}
+		field := store.ListEntry{Name: n.sim.subjectField(subject)}
 		for hour, value := range hours {
 			if value.Sign() != 0 {
 				field.Value, _ = field.Value.Add(value)

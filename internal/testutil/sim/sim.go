@@ -57,6 +57,8 @@ type Report struct {
 	Nodes, Incarnations                   int
 	Applied, NotApplied, Unknown, Retries int
 	Faults                                string
+	// PartialSums is set if a node had to load a subject's sum, because only some of them fit in its cache.
+	PartialSums bool
 }
 
 // Sim holds the state of one run.
@@ -71,6 +73,8 @@ type Sim struct {
 	messages uint64
 	clients  clients
 	faults   faults
+
+	partialSums bool // see Report
 }
 
 // Run simulates one cluster. An error describes the safety or liveness property that the nodes
@@ -91,7 +95,7 @@ func Run(cfg Config) (Report, error) {
 	s.close()
 	r := Report{
 		Seed: cfg.Seed, Digest: s.digest, Steps: s.steps, Messages: s.messages, VirtualTime: s.now,
-		Nodes: len(s.nodes), Faults: s.faults.String(),
+		Nodes: len(s.nodes), Faults: s.faults.String(), PartialSums: s.partialSums,
 	}
 	for _, n := range s.nodes {
 		r.Incarnations += n.incarnations
@@ -209,6 +213,9 @@ func (s *Sim) randomStoreConfig() *raftstore.Config {
 	}
 	if s.cfg.Seed%5 == 0 {
 		cfg.ApplyQueueBytes, cfg.LogCacheBytes = 16<<10, 4<<10 // a slow node soon drops entries
+	}
+	if s.hasLargeSums() {
+		cfg.CacheBytes, cfg.CheckpointBytes = 8<<10, 16<<10
 	}
 	return cfg
 }

@@ -58,10 +58,16 @@ func TestDeterminism(t *testing.T) {
 
 // TestSeeds checks that the simulation passes for a fixed set of seeds.
 func TestSeeds(t *testing.T) {
+	partialSums := false
 	for seed := uint64(100); seed < 100+shortOr(5, 30); seed++ {
-		if r, err := runSeed(t, Config{Seed: seed}); err != nil {
+		r, err := runSeed(t, Config{Seed: seed})
+		if err != nil {
 			t.Errorf("%v\n%+v\n%s", err, r, replayHint(seed))
 		}
+		partialSums = partialSums || r.PartialSums
+	}
+	if !partialSums {
+		t.Error("no node cached only a part of its sums, which tests too little")
 	}
 }
 
