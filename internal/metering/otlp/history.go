@@ -118,7 +118,7 @@ func bucketHistoryBytes(tenant string, p *point) int {
 	const boundBytes = 56 // the suffix and the label le
 	size := (2*buckets + 1) * (withOptions + len(tenant) + len(p.metric.name) + len(p.service) + boundBytes + longerName)
 	// With hundreds of buckets and very long names, the point might not fit in a group. Its counts matter more.
-	const otherOps = 56
+	const otherOps = 32
 	if size+(maxSamples+otherOps)*(withOptions+len(tenant)+quipu.MaxNameBytes+longerName) > groupBytes {
 		return 0
 	}
