@@ -99,7 +99,8 @@ func repeat(t *testing.T, interval time.Duration, f func()) {
 // nextStep is the cluster view's badge, its two sentences, and the section of the guide that it links to.
 const nextStep = `text('#health, #next-step > *') + '|' + $('#next-step a').hash.slice(1)`
 
-const noAnswerStep = "Unknown|It is unknown what works.|Run quipu health --server ADDRESS for each node.|the-cluster-is-down"
+const noAnswerStep = "Unknown|It is unknown what works.|" +
+	"Run quipu health --server ADDRESS for each node.|the-cluster-is-down"
 
 func testDashboardRaft(t *testing.T) {
 	c := e2e.StartLoopbackCluster(t, 3)

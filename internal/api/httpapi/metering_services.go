@@ -47,7 +47,7 @@ var servicesQuery = []queryParameter{
 	},
 	{
 		name: "to", schema: timeBound,
-		description: "With step: the exclusive end of the range, rounded up to a whole period. The default includes every point.",
+		description: "With step: the exclusive end, rounded up to a whole period. The default includes every point.",
 	},
 	{
 		name: "at", schema: matching(`^(now|[0-9]{4}-[0-9]{2}-[0-9]{2}[Tt].+)$`),
