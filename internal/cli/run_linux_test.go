@@ -46,8 +46,9 @@ func startWrapped(t *testing.T, cmd *exec.Cmd) (expect func(string)) {
 	}
 }
 
-// idle ends a script that waits for signals. It gives up after a few minutes, in case its test has failed.
-const idle = "; echo ready; for _ in $(seq 20000); do sleep 0.01; done"
+// idle ends a script that waits for signals. It gives up after a few minutes, in case its test has failed. It
+// counts without seq, which Ctrl-C could kill before the loop has begun.
+const idle = "; echo ready; i=0; while [ $((i += 1)) -le 20000 ]; do sleep 0.01; done"
 
 func TestRunPassesExitCode(t *testing.T) {
 	for script, want := range map[string]int{"true": 0, "exit 3": 3, "exit 255": 255, "kill -9 $$": 137} {
