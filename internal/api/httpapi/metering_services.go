@@ -50,7 +50,7 @@ var servicesQuery = []queryParameter{
 		description: "With step: the exclusive end, rounded up to a whole period. The default includes every point.",
 	},
 	{
-		name: "at", schema: matching(`^(now|[0-9]{4}-[0-9]{2}-[0-9]{2}[Tt].+)$`),
+		name: "at", schema: &huma.Schema{Type: huma.TypeString, MinLength: new(1)},
 		description: "In place of step: now, or an RFC 3339 time. Return the figures of that minute and the five before " +
 			"it, and say what is failing.",
 	},
@@ -60,10 +60,13 @@ var servicesQuery = []queryParameter{
 	},
 	{name: "protocol", schema: stringOf("http", "grpc"), description: "Return only the services with this protocol."},
 	{
-		name: "by", schema: stringOf("route", "node", "route,node"),
+		name: "by", schema: stringOf("route", "node", "route,node", "node,route"),
 		description: "With job: also return the service's routes, its nodes, or both.",
 	},
-	{name: "route", schema: stringOf(), description: "With by=route: also return the periods of this route."},
+	{
+		name: "route", schema: &huma.Schema{Type: huma.TypeString, MinLength: new(1)},
+		description: "With by=route: also return the periods of this route.",
+	},
 }
 
 // describeServices adds the fields of a report to the schema of the list. Code generators handle optional fields better
@@ -75,17 +78,16 @@ func describeServices(registry huma.Registry, _ *huma.Operation) {
 	delete(registry.Map(), schemaName(reflect.TypeFor[traffic.Service](), ""))
 	delete(report.Properties, "services")
 	maps.Copy(list.Properties, report.Properties)
-	list.Required, service.Required = []string{"services"}, []string{"job"}
 }
 
 type servicesJSON struct {
 	Services []serviceJSON `json:"services"`
-	Cursor   string        `json:"cursor" doc:"Absent with step or at, which add the other fields."`
+	Cursor   string        `json:"cursor"`
 }
 
 type serviceJSON struct {
 	Job         string    `json:"job" doc:"The name of the service, or empty for the senders without one."`
-	LastPoint   time.Time `json:"lastPoint" doc:"The minute of its latest point, of any metric. Absent with step or at."`
+	LastPoint   time.Time `json:"lastPoint" doc:"The minute of its latest point, of any metric."`
 	LastCatchUp time.Time `json:"lastCatchUp,omitzero" doc:"The minute of its latest catch-up, if within two hours."`
 }
 

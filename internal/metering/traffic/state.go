@@ -81,25 +81,51 @@ func (b *builder) readStates(ctx context.Context, current readings) (map[service
 	return states, nil
 }
 
-// addRecords adds what the records of services say, which is when they have last sent anything.
-func (b *builder) addRecords(ctx context.Context, states map[serviceKey]*serviceState) error {
-	protocols, err := b.readProtocols(ctx)
+// readRecords sets b.records.
+func (b *builder) readRecords(ctx context.Context) (err error) {
+	b.records = make(map[string]otlp.Service)
 	for after, more := "", true; more && err == nil; more = after != "" {
-		var records []otlp.Service
-		records, after, err = otlp.ListServices(ctx, b.Reader, b.Tenant, after, limit.ListPage)
-		for _, record := range records {
-			for _, protocol := range []*metering.Protocol{metering.HTTP, metering.GRPC} {
-				key := serviceKey{record.Job, protocol}
-				if states[key] == nil && b.query.selects(key) && protocols(key) && err == nil {
-					states[key], err = new(serviceState), b.use(rowBytes+textFactor*len(key.job))
-				}
-				if s := states[key]; s != nil {
-					b.applyRecord(s, record)
-				}
+		var page []otlp.Service
+		page, after, err = otlp.ListServices(ctx, b.Reader, b.Tenant, after, limit.ListPage)
+		for _, record := range page {
+			if err == nil && (b.query.job == nil || *b.query.job == record.Job) {
+				b.records[record.Job], err = record, b.use(rowBytes+textFactor*len(record.Job))
 			}
 		}
 	}
 	return err
+}
+
+// lastPoint returns the minute of a job's latest point. If the job has no record, because it counts its requests as
+// events or has long been silent, the start of its last period in the range takes that place.
+func (b *builder) lastPoint(job string, own []*reading) time.Time {
+	if record, ok := b.records[job]; ok {
+		return record.LastPoint.In(b.Location)
+	}
+	if len(own) == 0 {
+		return b.span.From
+	}
+	return own[len(own)-1].start
+}
+
+// addRecords adds what b.records say to the states, and adds the states of the services that have no requests.
+func (b *builder) addRecords(ctx context.Context, states map[serviceKey]*serviceState) error {
+	protocols, err := b.readProtocols(ctx)
+	if err != nil {
+		return err
+	}
+	for job, record := range b.records {
+		for _, protocol := range []*metering.Protocol{metering.HTTP, metering.GRPC} {
+			key := serviceKey{job, protocol}
+			if states[key] == nil && b.query.selects(key) && protocols(key) {
+				states[key] = new(serviceState)
+			}
+			if s := states[key]; s != nil {
+				b.applyRecord(s, record)
+			}
+		}
+	}
+	return nil
 }
 
 func (b *builder) applyRecord(s *serviceState, record otlp.Service) {

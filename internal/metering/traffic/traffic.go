@@ -19,6 +19,7 @@ import (
 	"github.com/quipudb/quipu/clients/go/quipu"
 	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/metering"
+	"github.com/quipudb/quipu/internal/metering/otlp"
 	"github.com/quipudb/quipu/internal/metering/usage"
 )
 
@@ -35,6 +36,7 @@ type Report struct {
 	Total    Figures   `json:"total" doc:"The sum of the services."`
 	Periods  []Period  `json:"periods" doc:"That sum for each period of the range."`
 	Services []Service `json:"services" doc:"Sorted by job and protocol."`
+	Cursor   string    `json:"cursor" doc:"Always empty with step or at, which add the optional fields."`
 }
 
 // Period has the figures of one minute, hour or day.
@@ -45,8 +47,9 @@ type Period struct {
 
 // Service is the traffic of one job with one protocol.
 type Service struct {
-	Job      string `json:"job" doc:"The name of the service, or empty for the senders without one."`
-	Protocol string `json:"protocol" enum:"http,grpc"`
+	Job       string    `json:"job" doc:"The name of the service, or empty for the senders without one."`
+	Protocol  string    `json:"protocol" enum:"http,grpc"`
+	LastPoint time.Time `json:"lastPoint" doc:"The minute of its latest point, of any metric. If there is no record of one, its last period in the range."`
 	Figures
 	State
 
@@ -86,6 +89,7 @@ type builder struct {
 	span    usage.Range
 	at      time.Time // the start of the minute whose state is requested, or zero
 	metrics []*metering.RequestMetric
+	records map[string]otlp.Service // of the selected jobs
 }
 
 // Read returns the report that q selects. It includes every point that was acknowledged before the call, but is not
@@ -114,6 +118,9 @@ func (b *builder) build(ctx context.Context) (*Report, error) {
 	if err := b.findMetrics(ctx); err != nil {
 		return nil, err
 	}
+	if err := b.readRecords(ctx); err != nil {
+		return nil, err
+	}
 	readings, err := b.readRange(ctx)
 	if err != nil {
 		return nil, err
@@ -137,7 +144,7 @@ func (b *builder) build(ctx context.Context) (*Report, error) {
 	for _, key := range slices.SortedFunc(maps.Keys(readings), compareKeys) {
 		c := choose(readings[key], b.span.Step)
 		sum := c.total()
-		s := Service{Job: key.job, Protocol: key.protocol.Name}
+		s := Service{Job: key.job, Protocol: key.protocol.Name, LastPoint: b.lastPoint(key.job, readings[key])}
 		c.describe(&s)
 		if state := states[key]; state != nil {
 			s.State, sum.rate = state.State, b.rateOf(state, &c)

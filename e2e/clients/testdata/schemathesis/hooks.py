@@ -24,6 +24,11 @@ INEXPRESSIBLE = [
     r"step is required with at|amount is not allowed with at|at is not allowed for the step",  # relate two parameters
     r"at (must be (a time since|in the current|within the last)|is too far in the future)",  # depends on the clock
     r"^at must (not be empty|be a time|be an? |have an offset)",  # a date or a time in any spelling has no format
+    r"startedIn (must be a month since|must start after|is in the future)",  # depend on the calendar and the clock
+    r"startedIn is not allowed with at|step must be month or year with startedIn",  # relate two parameters
+    r"cannot be combined with (at|figures)|step is required for figures",  # the same
+    r"job is required with by|route requires by=route",  # the same
+    r"at (must be now, or|is in the future)|from is more than \d+ \w+ before the end",  # depend on the calendar and the clock
     r"startDate (must be a date such as|is allowed only for the steps)",  # in a query: needs the calendar, or relates two parameters
     r"is not an IANA time zone",  # depends on the time zone database
     r"(from|to|before) must be a date or an RFC 3339 time in the years",  # a pattern cannot check the calendar
