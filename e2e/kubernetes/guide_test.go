@@ -197,7 +197,7 @@ func (o *operator) containers() string {
 // createSecrets follows the guides for the certificate and the Secrets.
 func (o *operator) createSecrets() {
 	o.t.Helper()
-	certificate := o.blocks("operate/secure-cluster.md", "1. Create a certificate")[0]
+	certificate := o.blocks("operate/security.md", "1. Create a certificate")[0]
 	o.run(strings.Replace(certificate, "NAME=localhost", "NAME="+serviceHost, 1), o.section("Install")[1])
 }
 
