@@ -21,7 +21,7 @@ import (
 	"github.com/quipudb/quipu/internal/testutil/testserver"
 )
 
-const postgresGuide = "docs/operate/postgresql.md"
+const postgresGuide = "docs/operate/table-stores.md"
 
 // patroniMember is a Patroni process with its PostgreSQL server.
 type patroniMember struct {
@@ -132,7 +132,7 @@ func TestPatroni(t *testing.T) {
 			return err
 		}
 		defer conn.Close(t.Context())
-		for line := range strings.Lines(e2e.GuideBlocks(t, postgresGuide, "Set up")[0]) {
+		for line := range strings.Lines(e2e.GuideBlocks(t, postgresGuide, "Set up PostgreSQL")[0]) {
 			if _, err := conn.Exec(t.Context(), line); err != nil {
 				t.Fatal(err)
 			}

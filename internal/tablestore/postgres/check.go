@@ -14,7 +14,7 @@ import (
 	"github.com/quipudb/quipu/internal/tablestore/table"
 )
 
-// The kinds of findings that do not stop writes. docs/operate/postgresql.md lists them.
+// The kinds of findings that do not stop writes. docs/operate/table-stores.md lists them.
 const (
 	kindFullPageWrites  = "full_page_writes"
 	kindAutovacuum      = "autovacuum"
