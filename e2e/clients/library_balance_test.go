@@ -5,12 +5,9 @@ package clients
 import (
 	"fmt"
 	"math/rand/v2"
-	"net/http"
-	"regexp"
 	"strings"
 
 	"github.com/quipudb/quipu/clients/go/quipu"
-	"github.com/quipudb/quipu/e2e"
 )
 
 func balanceCall(plan ...driverQuota) driverCall { return driverCall{Method: "balance", Plan: plan} }
@@ -101,19 +98,4 @@ func (s *libraryScenarios) balanceOfRandomPlans(c caller) {
 		c.apply(consume)
 		c.expectValues(balanceCall(plan...), "0")
 	}
-}
-
-// balanceFromOldNode checks that a response without the field "available" is not taken for a balance of 0.
-func (s *libraryScenarios) balanceFromOldNode(direct caller) {
-	field := regexp.MustCompile(`,"available":[^,}]+`)
-	c, proxy := direct.behindProxy()
-	proxy.inject(func(p *scriptedProxy, w http.ResponseWriter, e *exchange) {
-		p.deliver(e)
-		e.payload = field.ReplaceAll(e.payload, nil)
-		e.header.Del("Content-Length")
-		e.respond(w)
-	})
-	failure := c.expect(balanceCall(driverQuota{Name: "credits", Step: "total", Limit: "5"}), "not applied: unsupported")
-	e2e.CheckContains(c.t, failure.Message, "upgrade it")
-	proxy.finish()
 }

@@ -86,7 +86,6 @@ func TestLibraryScenarios(t *testing.T) {
 	s.run(t, "settlement with a plan", s.settlementWithPlan)
 	s.run(t, "balance", s.balance)
 	s.run(t, "balance of random plans", s.balanceOfRandomPlans)
-	s.run(t, "balance from an old node", s.balanceFromOldNode)
 	s.run(t, "previous period", s.previousPeriod)
 	s.run(t, "old month", s.oldMonth)
 	s.run(t, "quota search", s.quotaSearch)

@@ -72,33 +72,11 @@ func previousBuild(t *testing.T, release string) build {
 	for _, file := range []string{
 		// The libraries' tests find their tools by the hash of these files, and only the current tools are installed.
 		"clients/python/requirements-dev.txt", "clients/typescript/package-lock.json",
-		"clients/typescript/scripts/build.mjs",   // knows where the current compiler is
-		"internal/testutil/testcert/testcert.go", // Python 3.13 and later reject the test certificates of 0.2.0
+		"clients/typescript/scripts/build.mjs", // knows where the current compiler is
 	} {
 		run(t, exec.Command("cp", repo.Path(t, file), filepath.Join(tree, file)))
 	}
 	return build{name: "previous", tree: tree, binary: filepath.Join(tree, "bin/quipu")}
-}
-
-// adaptLibraryTests changes the library tests of 0.2.0 where they expect an answer that this build gives differently on
-// purpose. The libraries stay as they were released.
-func adaptLibraryTests(t *testing.T, tree string) {
-	const notOK = "e.status != http.StatusOK"
-	for _, edit := range []struct{ file, from, to string }{
-		// Rejected events have the status 422, on which the test proxy would fail.
-		{"library_proxy_test.go", notOK + " {", notOK + " && e.status != http.StatusUnprocessableEntity {"},
-		// A period of 24 months ago can be read, so a refusal needs an older one.
-		{"library_plan_test.go", "read(method, 24)", "read(method, 48)"},
-	} {
-		path := filepath.Join(tree, "e2e/clients", edit.file)
-		source, err := os.ReadFile(path)
-		if err != nil {
-			t.Fatal(err)
-		}
-		if err := os.WriteFile(path, []byte(strings.Replace(string(source), edit.from, edit.to, 1)), 0o644); err != nil {
-			t.Fatal(err)
-		}
-	}
 }
 
 // run runs a command that must succeed, and returns its output.

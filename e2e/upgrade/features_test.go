@@ -154,11 +154,10 @@ func (v *visit) sendEvent(event string) {
 	v.expect("POST events", `{"events": [`+event+`]}`, `{"rejected": 0}`)
 }
 
-// expectRejection ignores the status, which is 200 up to release 0.2.0.
 func (v *visit) expectRejection(reason, event string) {
 	v.client.t.Helper()
 	r := v.send("POST events", `{"events": [`+event+`]}`)
-	if !matchJSON(r.body, f(`{"results": [{"reason": %q}]}`, reason)) {
+	if r.status != http.StatusUnprocessableEntity || !matchJSON(r.body, f(`{"results": [{"reason": %q}]}`, reason)) {
 		v.errorf("event %s:\n got %d %s\nwant the rejection %s", event, r.status, r.body, reason)
 	}
 }

@@ -18,9 +18,6 @@ func TestMain(m *testing.M) {
 func TestUpgrade(t *testing.T) {
 	release := recordedReleases(t)[0]
 	b := builds{previous: previousBuild(t, release), current: currentBuild(t)}
-	if release == "0.2.0" {
-		adaptLibraryTests(t, b.previous.tree)
-	}
 
 	t.Run("single node", func(t *testing.T) { drillSingleNode(t, b) })
 	t.Run("embedded", func(t *testing.T) { drillCluster(t, b, startEmbedded(t, b.previous, 3)) })
@@ -31,6 +28,5 @@ func TestUpgrade(t *testing.T) {
 	for _, server := range []build{b.previous, b.current} {
 		t.Run("persist with the "+server.name+" server", func(t *testing.T) { testPersist(t, b, server) })
 		t.Run("import with the "+server.name+" server", func(t *testing.T) { testImport(t, b, server) })
-		t.Run("rejected events with the "+server.name+" server", func(t *testing.T) { testRejectedEvents(t, b, server) })
 	}
 }

@@ -12,16 +12,13 @@ import (
 	"strings"
 	"syscall"
 	"testing"
-	"time"
 
 	"github.com/quipudb/quipu/e2e"
 	"github.com/quipudb/quipu/internal/testutil/poll"
 )
 
 // newScenarios lists, by release, the scenarios of TestLibraryScenarios that need a feature which its server lacks.
-var newScenarios = map[string][]string{
-	"0.2.0": {"misspelled_subject", "balance", "balance_of_random_plans", "old_month", "quota_search"},
-}
+var newScenarios = map[string][]string{}
 
 // slowScenarios spend their time waiting for timeouts, and send no request that the other scenarios do not send.
 var slowScenarios = []string{
@@ -60,31 +57,6 @@ func testImport(t *testing.T, b builds, server build) {
 			tenant.rounds++
 			accessLog.write(v, tenant.rounds)
 			accessLog.read(v, tenant.rounds)
-		}
-	}
-}
-
-// testRejectedEvents checks that the commands of both builds report the result of each event, although the status of a
-// response with a rejection depends on the server's release. The scenario "rejections" does so for the libraries.
-func testRejectedEvents(t *testing.T, b builds, server build) {
-	const old = "2001-01-01T00:00:00Z"
-	lines := f(`{"id":"a","name":"n","time":%q}`+"\n"+`{"id":"b","name":"n","time":%q}`,
-		old, time.Now().Format(time.RFC3339))
-	node := startServer(t, server)
-	for _, cli := range []build{b.previous, b.current} {
-		for _, step := range []e2e.CommandCase{
-			{Args: "event n --time " + old, Out: "event rejected (too-old)", Code: 1},
-			{Args: "usage load -", Out: "1 accepted, 0 duplicates, 1 rejected", Code: 1},
-			{Args: "usage load -", Out: "0 accepted, 1 duplicates, 1 rejected", Code: 1},
-			{Args: "get n --json", Out: `"value":1`},
-		} {
-			cmd := cli.quipu(append(strings.Fields(step.Args), "--server", node.HTTPAddr, "--tenant", cli.name)...)
-			cmd.Stdin = strings.NewReader(lines)
-			out, _ := try(cmd)
-			if code := cmd.ProcessState.ExitCode(); code != step.Code || !strings.Contains(out, step.Out) {
-				t.Errorf("%s quipu %s: got %q and exit code %d, want %q and %d",
-					cli.name, step.Args, out, code, step.Out, step.Code)
-			}
 		}
 	}
 }

@@ -10,8 +10,8 @@ import (
 	"testing"
 )
 
-// TestPrefixedKey checks that a write with only an X-Idempotency-Key is retried, and that each attempt carries a copy
-// in Idempotency-Key. A client's own Idempotency-Key must arrive unchanged, even if the node will reject it.
+// TestPrefixedKey checks that a write with only an X-Idempotency-Key is retried. Both headers must arrive unchanged, even
+// if the node will reject them.
 func TestPrefixedKey(t *testing.T) {
 	const key, prefixed = "Idempotency-Key", "X-Idempotency-Key"
 	for _, kind := range []string{"haproxy with cluster ID", "nginx with cluster ID"} {
@@ -20,12 +20,11 @@ func TestPrefixedKey(t *testing.T) {
 			for name, c := range map[string]struct {
 				header   http.Header
 				loseOnce bool
-				want     []string
 			}{
-				"copied":        {http.Header{prefixed: {`"a,b"`}}, true, []string{`"a,b"`}},
-				"not replaced":  {http.Header{prefixed: {"a"}, key: {"b"}}, true, []string{"b"}},
-				"empty is kept": {http.Header{key: {""}}, false, []string{""}},
-				"not invented":  {http.Header{}, false, nil},
+				"prefixed":      {http.Header{prefixed: {`"a,b"`}}, true},
+				"both":          {http.Header{prefixed: {"a"}, key: {"b"}}, true},
+				"empty is kept": {http.Header{key: {""}}, false},
+				"not invented":  {http.Header{}, false},
 			} {
 				var mu sync.Mutex
 				var attempts []http.Header
@@ -50,9 +49,9 @@ func TestPrefixedKey(t *testing.T) {
 					t.Errorf("%s: got status %d after %d attempts, want 200", name, resp.StatusCode, len(attempts))
 				}
 				for _, got := range attempts {
-					if !slices.Equal(got[key], c.want) || !slices.Equal(got[prefixed], c.header[prefixed]) ||
+					if !slices.Equal(got[key], c.header[key]) || !slices.Equal(got[prefixed], c.header[prefixed]) ||
 						got.Get("Quipu-Cluster") != testCluster {
-						t.Errorf("%s: got the headers %q, want %s %q and the others unchanged", name, got, key, c.want)
+						t.Errorf("%s: got the headers %q, want %q and the cluster's ID", name, got, c.header)
 					}
 				}
 				mu.Unlock()

@@ -54,7 +54,7 @@ func TestEraseOutlastsTimeout(t *testing.T) {
 	var requests atomic.Int64
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 		if requests.Add(1) > 15 { // more than one call can make in its time
-			io.WriteString(w, `{"erased":"ann"}`)
+			io.WriteString(w, `{"erased":"ann","found":true}`)
 			return
 		}
 		w.WriteHeader(http.StatusGatewayTimeout)

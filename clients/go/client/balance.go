@@ -6,49 +6,38 @@ import (
 	"slices"
 
 	"github.com/quipudb/quipu/clients/go/quipu"
+	"github.com/quipudb/quipu/clients/go/transport"
 )
 
 // Balance returns the largest amount that [Client.Consume] would admit with the same plan, after all reservations.
 // It leaves out the quotas that have their own Amount, such as rate limits, so it neither counts nor checks those.
 //
 // It consumes 0 of the others. It therefore needs a write token, creates those quotas, and stores their limits.
-// With a node before release 0.3, the error matches [quipu.ErrUnsupported].
 func (c *Client) Balance(ctx context.Context, plan []quipu.Quota) (quipu.Decimal, error) {
 	// A quota with both an amount and a tier stays, so that the server rejects it.
 	plan = slices.DeleteFunc(slices.Clone(plan), func(q quipu.Quota) bool { return q.Amount != nil && q.Tier == 0 })
 	if len(plan) == 0 {
 		return quipu.Decimal{}, quipu.Invalid("quotas", "must have a quota without its own amount")
 	}
-	var result struct {
-		Consumption struct {
-			Quotas []struct{ Available *quipu.Decimal }
-		}
-	}
-	if _, err := c.writeQuotas(ctx, quotaRequest{Consume: &admission{Quotas: plan}, extra: &result}); err != nil {
+	consumption, err := c.Consume(ctx, plan, quipu.Decimal{})
+	if err != nil {
 		return quipu.Decimal{}, err
 	}
-	var available []quipu.Decimal
-	for _, q := range result.Consumption.Quotas {
-		if q.Available != nil {
-			available = append(available, *q.Available)
-		}
+	if len(consumption.Quotas) != len(plan) {
+		return quipu.Decimal{}, &quipu.UnknownError{Cause: transport.ErrMalformed}
 	}
-	if len(available) != len(plan) {
-		const message = "the node does not report balances: upgrade it to release 0.3 or later"
-		return quipu.Decimal{}, &quipu.Error{Code: quipu.CodeUnsupported, Message: message}
-	}
-	return balanceOf(plan, available), nil
+	return balanceOf(plan, consumption.Quotas), nil
 }
 
 // balanceOf adds up the tiers. Each quota without a tier counts the whole amount, so it caps the result.
-func balanceOf(plan []quipu.Quota, available []quipu.Decimal) quipu.Decimal {
+func balanceOf(plan []quipu.Quota, quotas []quipu.ConsumedQuota) quipu.Decimal {
 	caps := []quipu.Decimal{quipu.NewDecimal(math.MaxInt64, quipu.FractionScale-1)} // the largest amount
 	tiers := make(map[int]quipu.Decimal)
 	for i, q := range plan {
 		if q.Tier == 0 {
-			caps = append(caps, available[i])
+			caps = append(caps, quotas[i].Available)
 		} else {
-			tiers[q.Tier] = available[i]
+			tiers[q.Tier] = quotas[i].Available
 		}
 	}
 	var sum quipu.Decimal

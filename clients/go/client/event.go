@@ -50,7 +50,7 @@ func (c *Client) SendEvents(ctx context.Context, events ...quipu.Event) ([]Event
 }
 
 // BackfillEvents is like [Client.SendEvents], but accepts events that are as old as the servers' daily retention. It
-// needs the admin permission, and a time for each event. The servers of release 0.2.0 do not support it.
+// needs the admin permission, and a time for each event.
 func (c *Client) BackfillEvents(ctx context.Context, events ...quipu.Event) ([]EventResult, error) {
 	return c.sendEvents(ctx, "backfill", events)
 }

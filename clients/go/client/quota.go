@@ -38,7 +38,6 @@ type quotaRequest struct {
 	Settle  *settlement `json:"settle,omitzero"`
 
 	events []quipu.Event // of the consume or the settlement
-	extra  any           // if not nil, the result is also decoded into it
 }
 
 type admission struct {
@@ -145,12 +144,7 @@ func (c *Client) writeQuotas(ctx context.Context, r quotaRequest, options ...Opt
 		return result, err
 	}
 	b := c.sharedBatch("quota-batch", "requests")
-	decode := func(payload []byte) error {
-		if r.extra != nil && json.Unmarshal(payload, r.extra) != nil {
-			return transport.ErrMalformed
-		}
-		return result.decode(payload, r.events)
-	}
+	decode := func(payload []byte) error { return result.decode(payload, r.events) }
 	b.Entries = []transport.Entry{{Body: body, IsWrite: true, ID: r.ID, Decode: decode}}
 	err = c.sendBatch(ctx, b)
 	return result, relativeToCall(err)

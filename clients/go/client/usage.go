@@ -173,10 +173,10 @@ func (c *Client) Erase(ctx context.Context, e Erasure) (found bool, err error) {
 	if e.IfFound {
 		request.Query = url.Values{"ifFound": {"true"}}
 	}
-	response := struct {
+	var response struct {
 		Found bool `json:"found"`
-	}{Found: true} // a server of release 0.2.0 omits the field
-	if err := c.do(ctx, request, nil, &response, "erased"); err != nil {
+	}
+	if err := c.do(ctx, request, nil, &response, "found"); err != nil {
 		return false, err
 	}
 	return response.Found, nil

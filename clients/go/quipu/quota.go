@@ -51,8 +51,7 @@ type Consumption struct {
 // ConsumedQuota is one quota of a [Consumption].
 type ConsumedQuota struct {
 	QuotaStatus
-	Amount Decimal `json:"amount" doc:"What the request added to this quota. With a tier, that is its share of the amount."`
-	// A node before release 0.3 leaves Available at 0. Client.Balance detects that.
+	Amount    Decimal `json:"amount" doc:"What the request added to this quota. With a tier, that is its share of the amount."`
 	Available Decimal `json:"available" doc:"What this quota's tier can still give, after all reservations. Without a tier, it equals remaining."`
 }
 

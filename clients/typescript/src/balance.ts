@@ -1,5 +1,4 @@
 // Computes a balance from the result of a consume. Amounts are exact, so the sum uses bigints, in units of 10^-18.
-import { NotAppliedError } from './errors.js';
 import type { ConsumedQuota, Quota } from './openapi.js';
 
 const PLACES = 18;
@@ -20,11 +19,8 @@ function fromUnits(units: bigint): string {
 export function balanceOf(tiers: readonly Quota['tier'][], quotas: readonly ConsumedQuota[]): string {
   const caps = [LARGEST];
   const rooms = new Map<number, bigint>();
-  for (const [i, tier] of tiers.entries()) {
-    const available = quotas[i]?.available;
-    if (available === undefined) {
-      throw new NotAppliedError('unsupported', 'the node does not report balances: upgrade it to release 0.3 or later');
-    }
+  for (const [i, { available }] of quotas.entries()) {
+    const tier = tiers[i];
     if (tier === undefined) caps.push(toUnits(available));
     else rooms.set(Number(tier), toUnits(available));
   }

@@ -193,9 +193,9 @@ export class Client {
    */
   async eraseSubject(subject: string, options: CallOptions = {}): Promise<boolean> {
     const target = withQuery(this.#path(`subjects/${encodeSegment('subject', subject)}`));
-    const route = singleRoute<{ erased: string; found?: boolean }>('DELETE', target, 'erased');
+    const route = singleRoute<{ found: boolean }>('DELETE', target, 'found');
     const { found } = await this.#sendOne(route, new Entry('', ''), options);
-    return found ?? true; // a server of release 0.2.0 omits the field
+    return found;
   }
 
   /** Returns the tenant's time zone, and the end of its closed history. */
@@ -272,8 +272,7 @@ export class Client {
    * Returns the largest amount that `consume` would admit with the same plan, after all reservations. It leaves out the
    * quotas that have their own `amount`, such as rate limits, so it neither counts nor checks those.
    *
-   * It consumes 0 of the others. It therefore needs a write token, creates those quotas, and stores their limits. With
-   * a node before release 0.3, it fails with `unsupported`.
+   * It consumes 0 of the others. It therefore needs a write token, creates those quotas, and stores their limits.
    */
   async balance(quotas: readonly wire.Quota[], options: CallOptions = {}): Promise<string> {
     const { signal, timeoutMs, ...others } = options;

@@ -62,7 +62,7 @@ func TestPrefixedKeyHeader(t *testing.T) {
 		{"keys that differ in case", []string{keyHeader, "a", prefixedKeyHeader, "A"}, `"field":"X-Idempotency-Key"`},
 		{"empty", []string{prefixedKeyHeader, ""}, `"field":"X-Idempotency-Key"`},
 		{"the other one is empty", []string{keyHeader, "", prefixedKeyHeader, "a"}, `"field":"Idempotency-Key"`},
-		{"malformed and copied", []string{keyHeader, "a b", prefixedKeyHeader, "a b"}, `"field":"X-Idempotency-Key"`},
+		{"both are malformed", []string{keyHeader, "a b", prefixedKeyHeader, "a b"}, `"field":"X-Idempotency-Key"`},
 		{"twice", []string{prefixedKeyHeader, "a", prefixedKeyHeader, "b"}, `"field":"X-Idempotency-Key"`},
 		{"one UUIDv7 in two cases", []string{keyHeader, uuid, prefixedKeyHeader, strings.ToUpper(uuid)}, `"value":2,`},
 	} {

@@ -184,7 +184,6 @@ const keyHeader, prefixedKeyHeader = "Idempotency-Key", "X-Idempotency-Key"
 
 // parseRequestID returns the request ID in the headers, or the zero ID if there is none.
 func parseRequestID(r *http.Request) (store.RequestID, error) {
-	// This one comes first so that an error names the client's header, not a load balancer's copy of it.
 	prefixed, err := parseKeyHeader(r, prefixedKeyHeader)
 	if err != nil {
 		return store.RequestID{}, err

@@ -52,7 +52,7 @@ const (
 	afterDeniedLogin
 	afterDeniedSelect
 	readOnlyNode
-	unsafeDatabase    // an evaluator of release 0.2.0 treats it like readOnlyScript
+	unsafeDatabase
 	afterFailedSelect // an evaluator of release 0.3.0 treats it like readOnlyScript
 )
 

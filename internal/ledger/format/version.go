@@ -47,13 +47,3 @@ func StoredTime(metadata []byte) time.Time {
 	}
 	return time.UnixMilli(m.Time).UTC()
 }
-
-// Formats identifies the encodings of a build, which are the same in all releases. Nodes must send it to their peers,
-// because releases 0.1.0 and 0.2.0 refuse a join without it.
-type Formats struct {
-	Entry int `json:"entry"`
-	State int `json:"state"`
-}
-
-// OwnFormats returns the formats of this build.
-func OwnFormats() Formats { return Formats{Entry: entryFormat, State: stateFormat} }

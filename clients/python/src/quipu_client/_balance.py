@@ -5,7 +5,6 @@ from collections.abc import Sequence
 from decimal import Decimal
 from functools import reduce
 
-from ._errors import NotAppliedError
 from ._types import ConsumedQuota
 
 _LARGEST = Decimal("9223372036854775807.999999999999999999")
@@ -17,9 +16,6 @@ def balance_of(tiers: Sequence[int | None], quotas: Sequence[ConsumedQuota]) -> 
     caps = [_LARGEST]
     rooms = {}
     for tier, quota in zip(tiers, quotas, strict=True):
-        if quota.available is None:
-            message = "the node does not report balances: upgrade it to release 0.3 or later"
-            raise NotAppliedError(message, "unsupported")
         if tier is None:
             caps.append(quota.available)
         else:

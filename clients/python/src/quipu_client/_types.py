@@ -204,8 +204,8 @@ class ConsumedQuota(QuotaStatus):
     amount: Decimal
     """What the call added to this quota. With a tier, that is its share."""
     _: KW_ONLY
-    available: Decimal | None = None
-    """What its tier can still give, after all reservations. Without a tier, it equals remaining. None before 0.3."""
+    available: Decimal
+    """What its tier can still give, after all reservations. Without a tier, it equals remaining."""
 
 
 @dataclass(frozen=True)

@@ -269,8 +269,7 @@ def decode_calendar(data: Any) -> Calendar:
 
 
 def decode_erasure(data: Any) -> bool:
-    expect(str, data["erased"])
-    return expect(bool, data.get("found", True))  # a server of release 0.2.0 omits the field
+    return expect(bool, data["found"])
 
 
 def decode_deletion(data: Any) -> bool:
@@ -300,7 +299,7 @@ def decode_consumption(result: Any, events: Sequence[Event]) -> Consumption | Fa
         ConsumedQuota(
             **vars(decode_quota(q)),
             amount=decode_amount(q["amount"]),
-            available=decode_amount(q["available"]) if "available" in q else None,
+            available=decode_amount(q["available"]),
         )
         for q in data["quotas"]
     ]

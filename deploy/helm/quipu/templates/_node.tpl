@@ -28,10 +28,6 @@ spec:
       env:
         - {name: POD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
         - {name: POD_IP, valueFrom: {fieldRef: {fieldPath: status.podIP}}}
-        {{- if .Values.tls.external }}
-        # This is not a flag, which the image of release 0.2.0 would reject.
-        - {name: QUIPU_EXTERNAL_TLS, value: "true"}
-        {{- end }}
         # These let "kubectl exec" run client commands.
         - {name: QUIPU_SERVER, value: "{{ $scheme }}://127.0.0.1:8080"}
         {{- include "quipu.trustEnv" . | nindent 8 }}
@@ -76,6 +72,9 @@ spec:
         {{- if .Values.tls.secretName }}
         - --tls-cert=/etc/quipu/tls/tls.crt
         - --tls-key=/etc/quipu/tls/tls.key
+        {{- end }}
+        {{- if .Values.tls.external }}
+        - --external-tls
         {{- end }}
         - --shutdown-delay=5s
         - --log-format={{ .Values.logFormat }}
