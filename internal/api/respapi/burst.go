@@ -206,12 +206,6 @@ func (b *burst) truncate(m burstMark) {
 	b.hasWrite, b.hasWriteWithoutID = m.hasWrite, m.hasWriteWithoutID
 }
 
-// classify reports whether the burst has operations, and whether they can be served by a read
-// instead of a submission to the pool.
-func (b *burst) classify() (hasOps, onlyReads bool) {
-	return len(b.sub.Ops) > 0, !b.hasWrite && len(b.sub.Groups) == 0
-}
-
 // newResults returns zeroed results for a burst that bypasses the pool.
 func (b *burst) newResults() []store.Result {
 	b.results = slices.Grow(b.results[:0], len(b.sub.Ops))[:len(b.sub.Ops)]

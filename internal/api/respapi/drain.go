@@ -6,25 +6,25 @@ import "time"
 // connection close before the last reply of a pipeline, it sends all of the pipeline again, including the writes that
 // were answered. A draining connection therefore keeps reading until the pipeline has ended.
 
-const (
-	// drainGap is the pause in the input that ends the pipeline of a draining connection. A client may send a pipeline
-	// in pieces, as redis-py does. The replies are held meanwhile, so the client cannot begin its next pipeline.
-	drainGap = 100 * time.Millisecond
-	// drainTimeout limits how long a draining connection keeps reading, because some clients never pause.
-	drainTimeout = time.Second
-	// drainReserve is the last part of drainTimeout, in which the rest of a pipeline is rejected to reach its end.
-	drainReserve = 500 * time.Millisecond
-)
+// defaultDrainTimeout is the default of Config.DrainTimeout.
+const defaultDrainTimeout = time.Second
+
+// drainGap returns the pause in the input that ends the pipeline of a draining connection. A client may send a pipeline
+// in pieces, as redis-py does. The replies are held meanwhile, so the client cannot begin its next pipeline.
+func (s *session) drainGap() time.Duration { return s.server.cfg.DrainTimeout / 10 }
+
+// drainReserve returns the last part of a drain, in which the rest of a pipeline is rejected to reach its end.
+func (s *session) drainReserve() time.Duration { return s.server.cfg.DrainTimeout / 2 }
 
 func (s *session) draining() bool { return !s.drainUntil.IsZero() }
 
-func (s *session) startDraining() { s.drainUntil = time.Now().Add(drainTimeout) }
+func (s *session) startDraining() { s.drainUntil = time.Now().Add(s.server.cfg.DrainTimeout) }
 
 // keepDrainReserve postpones the end of the drain if the burst that just ended has run into drainReserve. That happens
 // at most once, because the following bursts are rejected.
 func (s *session) keepDrainReserve() {
-	if s.draining() && s.timer.limited && !s.timer.expired() && time.Until(s.drainUntil) < drainReserve {
-		s.drainUntil = time.Now().Add(drainReserve)
+	if s.draining() && s.timer.limited && !s.timer.expired() && time.Until(s.drainUntil) < s.drainReserve() {
+		s.drainUntil = time.Now().Add(s.drainReserve())
 	}
 }
 
@@ -37,7 +37,7 @@ func (s *session) remainingDrainGap() time.Duration {
 	if !s.draining() && !s.skip.skipsRest() {
 		return 0
 	}
-	return drainGap - time.Since(s.timer.started)
+	return s.drainGap() - time.Since(s.timer.started)
 }
 
 // awaitsPipelineEnd reports whether the caller must look for more input, and call endPipeline if there is none. It

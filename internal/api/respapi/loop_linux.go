@@ -12,7 +12,6 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/quipudb/quipu/internal/api/respapi/resp"
 	"github.com/quipudb/quipu/internal/limit/budget"
 	"github.com/quipudb/quipu/internal/pool"
 	"github.com/quipudb/quipu/internal/reuse"
@@ -100,9 +99,7 @@ type loopConn struct {
 	awaitingCatchUp bool  // a read burst is waiting for the local store to catch up with the cluster
 	catchUpErr      error // result of the last catch-up request
 
-	barrier     *command // barrier command to start after the current burst
-	barrierArgs [][]byte // its arguments; non-nil until the command completes
-	parseErr    error    // protocol error to report after the current burst
+	inBarrier bool // the work in flight is a barrier command
 
 	written      int       // bytes of out already sent
 	blockedSince time.Time // when a write blocked or the connection was half-closed; zero otherwise
@@ -494,7 +491,7 @@ func (c *loopConn) drain() {
 		c.startDraining()
 	}
 	if !c.closed && !c.halfClosed {
-		c.enqueueAfter(drainReserve, &c.loop.draining) // in case the client never completes its command
+		c.enqueueAfter(c.drainReserve(), &c.loop.draining) // in case the client never completes its command
 	}
 	c.step()
 }
@@ -619,9 +616,9 @@ func (c *loopConn) resume() {
 		c.endMemoryWait(c.memoryErr)
 	case c.awaitingCatchUp && !c.readAfterCatchUp():
 		return // a disk read is now in flight
-	case c.barrierArgs != nil && c.barrier == nil:
-		c.barrierArgs = nil // the barrier command has already written its reply
-		c.flush()           // now, so that no further listing is built for a client that has gone
+	case c.inBarrier:
+		c.inBarrier = false
+		c.flush()
 	case len(c.burst.results) > 0:
 		c.render(c.burst.results)
 	default:
@@ -664,10 +661,8 @@ func (c *loopConn) advance() {
 		switch {
 		case c.barrier != nil:
 			c.startBarrier()
-		case c.parseErr != nil:
-			c.out.Error("ERR " + c.parseErr.Error())
-			c.parseErr = nil
-			c.client.closing = true
+		case c.protocolErr != nil:
+			c.reportProtocolError()
 		case c.client.closing:
 			if c.flush() {
 				c.halfClose()
@@ -684,7 +679,7 @@ func (c *loopConn) advance() {
 			return
 			// The remaining conditions do the work, in order: start a burst from the buffered input; if
 			// there is none, send the replies; then read more input.
-		case len(c.in.unprocessed()) > 0 && c.startBurst():
+		case len(c.in.unprocessed()) > 0 && c.nextBurst():
 			bursts++
 		case !c.flush():
 			return
@@ -697,48 +692,38 @@ func (c *loopConn) advance() {
 	}
 }
 
-// startBurst plans a burst from the read buffer and starts executing it. It returns false if more
-// input is needed.
-func (c *loopConn) startBurst() bool {
-	n, barrier, args, err := c.planBurst()
-	if errors.Is(err, errNeedsMemory) {
-		if c.out.Len() == 0 {
-			c.waitForMemory()
-		} else if c.flush() {
+// nextBurst starts a burst from the read buffer. It returns false if more input is needed.
+func (c *loopConn) nextBurst() bool {
+	step, n := c.startBurst()
+	switch step {
+	case stepSendReplies:
+		if c.flush() {
 			c.yield()
 		}
 		return true
+	case stepWaitForMemory:
+		c.waitForMemory()
+		return true
 	}
 	c.loop.quantum.charge(c.client.db.tenant, n)
-	c.barrier = barrier
-	if barrier != nil {
-		c.barrierArgs = args
-	}
-	if err != nil && !errors.Is(err, resp.ErrIncomplete) {
-		c.parseErr = err
-	}
-	hasOps, onlyReads := c.burst.classify()
-	switch {
-	case !hasOps:
-		c.render(nil)
-	case c.rejectIfOverLimit():
-	case onlyReads:
+	progressed := n > 0 || c.protocolErr != nil
+	switch step {
+	case stepRead:
 		c.startRead()
-	case len(c.burst.flushes) > 0:
+	case stepSubmit:
+		c.busy = true
+		c.loop.pendingWrites = append(c.loop.pendingWrites, c.submission())
+	case stepSubmitFlushes:
 		c.busy = true
 		c.loop.inFlight.Add(1)
 		c.submitFlushes()
-	default:
-		c.busy = true
-		c.loop.pendingWrites = append(c.loop.pendingWrites, c.submission())
 	}
-	return n > 0 || c.parseErr != nil
+	return progressed
 }
 
 // startRead serves a read-only burst from memory if possible. Otherwise, a linearizable read waits for
 // the local store to catch up, and a stale read goes to disk.
 func (c *loopConn) startRead() {
-	c.burst.newResults()
 	switch {
 	case c.server.reader(!c.burst.hasLinearizableRead).TryRead(c.burst.sub.Ops, c.burst.results):
 		c.render(c.burst.results)
@@ -775,11 +760,9 @@ func (c *loopConn) readInBackground() {
 
 // startBarrier runs the pending barrier command on a new goroutine, because it may block.
 func (c *loopConn) startBarrier() {
-	barrier, args := c.barrier, c.barrierArgs
-	c.barrier = nil
-	c.busy = true
+	c.busy, c.inBarrier = true, true
 	go func() {
-		c.runBarrier(barrier, args)
+		c.runPendingBarrier()
 		c.complete(false /* lastInFlight */)
 	}()
 }

@@ -8,7 +8,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/quipudb/quipu/internal/api/respapi/resp"
 	"github.com/quipudb/quipu/internal/limit/budget"
 	"github.com/quipudb/quipu/internal/network/backlog"
 	"github.com/quipudb/quipu/internal/pool"
@@ -31,10 +30,6 @@ type portableConn struct {
 
 	watchdog  watchdog
 	submitted bool // the current burst is in the pool
-	// What ended the current burst; see planBurst.
-	barrier     *command
-	barrierArgs [][]byte
-	planErr     error
 }
 
 // errTakenOver means that another goroutine serves the connection, so the caller must not touch it.
@@ -84,12 +79,8 @@ func (c *portableConn) serveInput() error {
 				return err
 			}
 		}
-		switch err := c.serveBursts(); {
-		case errors.Is(err, errTakenOver):
+		if err := c.serveBursts(); err != nil {
 			return err
-		case !errors.Is(err, resp.ErrIncomplete):
-			c.out.Error("ERR " + err.Error())
-			c.client.closing = true
 		}
 		if err := c.flush(); err != nil {
 			return err
@@ -227,62 +218,55 @@ func (c *portableConn) waitForMemory() {
 	c.endMemoryWait(c.memory.account.Reserve(c.startMemoryWait()))
 }
 
-// serveBursts executes all complete commands in the read buffer. It returns resp.ErrIncomplete when there
-// are none left.
+// serveBursts executes all complete commands in the read buffer.
 func (c *portableConn) serveBursts() error {
 	for c.submitted || !c.client.closing {
 		if !c.submitted {
-			_, c.barrier, c.barrierArgs, c.planErr = c.planBurst()
-			if errors.Is(c.planErr, errNeedsMemory) {
-				if c.out.Len() == 0 {
-					c.waitForMemory()
-				} else if err := c.flush(); err != nil {
+			switch step, _ := c.startBurst(); step {
+			case stepSendReplies:
+				if err := c.flush(); err != nil {
 					return err
 				}
 				continue
-			}
-			if !c.startBurst() {
-				return errTakenOver
+			case stepWaitForMemory:
+				c.waitForMemory()
+				continue
+			default:
+				if !c.execute(step) {
+					return errTakenOver
+				}
 			}
 		}
 		if err := c.finishBurst(); err != nil {
 			return err
 		}
-		if errors.Is(c.planErr, resp.ErrIncomplete) && c.deferral.pending() {
-			continue // deferred commands precede the incomplete command
-		}
-		if c.planErr != nil {
-			return c.planErr
-		}
-		if len(c.in.unprocessed()) == 0 {
-			return resp.ErrIncomplete
+		switch {
+		case c.protocolErr != nil:
+			c.reportProtocolError()
+		case c.incomplete && c.deferral.pending(): // deferred commands precede the incomplete command
+		case c.incomplete, len(c.in.unprocessed()) == 0:
+			return nil
 		}
 	}
-	return resp.ErrIncomplete
+	return nil
 }
 
-// startBurst submits the planned burst, or renders it if it needs no commit. It returns false if the connection was
-// taken over.
-func (c *portableConn) startBurst() bool {
+// execute reads or submits the planned burst. It returns false if the connection was taken over.
+func (c *portableConn) execute(step burstStep) bool {
 	if len(c.burst.replies) > 0 || c.barrier != nil { // a flush follows, which ends this state
 		c.memory.account.Working()
 	}
-	hasOps, onlyReads := c.burst.classify()
-	switch {
-	case !hasOps:
-		c.render(nil)
-	case c.rejectIfOverLimit():
-	case onlyReads:
-		results := c.burst.newResults()
+	switch step {
+	case stepRead:
 		c.read(c.server.reader(!c.burst.hasLinearizableRead))
-		c.render(results)
-	case len(c.burst.flushes) > 0:
-		c.submitted = true
-		c.submitFlushes()
-	default:
+		c.render(c.burst.results)
+	case stepSubmit:
 		c.submitted = true
 		sub := c.submission()
 		return c.watchdog.guard(func() { c.server.cfg.Backend.Submit(sub) })
+	case stepSubmitFlushes:
+		c.submitted = true
+		c.submitFlushes()
 	}
 	return true
 }
@@ -295,9 +279,8 @@ func (c *portableConn) finishBurst() error {
 		c.render(c.burst.sub.Results)
 	}
 	if c.barrier != nil {
-		c.runBarrier(c.barrier, c.barrierArgs)
-		c.barrier, c.barrierArgs = nil, nil
-		return c.flush() // now, so that no further listing is built for a client that has gone
+		c.runPendingBarrier()
+		return c.flush()
 	}
 	if c.mustFlush() {
 		return c.flush()

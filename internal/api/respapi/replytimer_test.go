@@ -22,7 +22,9 @@ import (
 )
 
 // startFaultyServer is like startServer, with a store that calls fault for each batch.
-func startFaultyServer(t *testing.T, portable bool, fault func() memstore.Fault) (string, *Server) {
+func startFaultyServer(
+	t *testing.T, portable bool, fault func() memstore.Fault, options ...func(*Config),
+) (string, *Server) {
 	t.Helper()
 	p, err := pool.New(pool.Config{Store: memstore.New(memstore.Config{
 		Evaluator: newTestEvaluator(), Fault: func(*store.Batch) memstore.Fault { return fault() },
@@ -31,7 +33,12 @@ func startFaultyServer(t *testing.T, portable bool, fault func() memstore.Fault)
 		t.Fatal(err)
 	}
 	t.Cleanup(p.Close)
-	return startServer(t, portable, func(cfg *Config) { cfg.Backend = p })
+	return startServer(t, portable, func(cfg *Config) {
+		cfg.Backend = p
+		for _, option := range options {
+			option(cfg)
+		}
+	})
 }
 
 // incrementInPipeline sends n INCRs in one pipeline, and returns how many succeeded and how many may have been applied.
@@ -284,10 +291,13 @@ func TestDisconnectEndsPipeline(t *testing.T) {
 	})
 }
 
-// TestDisconnectOnSlowStore checks that go-redis does not resend a pipeline that would outlast drainTimeout.
+// longDrain gives even a busy machine the time to reject the rest of a pipeline.
+const longDrain = 5 * defaultDrainTimeout
+
+// TestDisconnectOnSlowStore checks that go-redis does not resend a pipeline that would outlast its drain.
 func TestDisconnectOnSlowStore(t *testing.T) {
 	t.Parallel()
-	for _, commitTime := range []time.Duration{drainTimeout / 8, drainTimeout + drainGap} {
+	for _, commitTime := range []time.Duration{longDrain / 8, longDrain + longDrain/10} {
 		t.Run(commitTime.String(), func(t *testing.T) { testDisconnectOnSlowStore(t, commitTime) })
 	}
 }
@@ -301,9 +311,9 @@ func testDisconnectOnSlowStore(t *testing.T, commitTime time.Duration) {
 			once.Do(func() { server.Load().Disconnect(time.Hour) })
 			time.Sleep(commitTime)
 			return memstore.NoFault
-		})
+		}, withoutDeadlines, func(cfg *Config) { cfg.DrainTimeout = longDrain })
 		server.Store(s)
-		client := redis.NewClient(&redis.Options{Addr: addr})
+		client := redis.NewClient(&redis.Options{Addr: addr, ReadTimeout: time.Minute})
 		defer client.Close()
 		applied, unknown, err := incrementInPipeline(t.Context(), client, 20_000)
 		if got := s.Stats().Accepted; got != 1 {
@@ -324,6 +334,7 @@ func TestDisconnectAwaitsPause(t *testing.T) {
 		start := time.Now()
 		roundTrip(t, c, "INCR n")
 		s.Disconnect(time.Hour)
+		const drainGap = defaultDrainTimeout / 10
 		if _, err := io.ReadAll(c); err != nil || time.Since(start) < drainGap {
 			t.Errorf("closed after %v with error %v, want at least %v", time.Since(start), err, drainGap)
 		}

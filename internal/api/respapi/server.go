@@ -18,7 +18,7 @@
 //
 // On Linux, one event loop serves all connections (loop_linux.go). On other systems, or with
 // Config.Portable or Config.TLS, each connection has a goroutine (portable.go). Both drive a session,
-// which turns input into replies without doing network I/O.
+// which turns input into replies without doing network I/O (step.go).
 //
 // Commands never see the session. Each kind of command gets a context with only what it needs:
 //
@@ -103,6 +103,9 @@ type Config struct {
 	Deadline time.Duration
 	// ReplyTimeout is the time within which a pipeline that has a write without an ID is answered. Only tests set it.
 	ReplyTimeout time.Duration
+	// DrainTimeout limits how long a connection that is being closed keeps reading, because some clients never pause.
+	// Only tests set it.
+	DrainTimeout time.Duration
 	// WriteTimeout is how long sending replies may block before the connection is closed.
 	WriteTimeout time.Duration
 	Now          func() time.Time
@@ -163,6 +166,7 @@ func New(cfg Config) (*Server, error) {
 	cfg.MaxConnections = cmp.Or(cfg.MaxConnections, limit.OpenConnections())
 	cfg.Deadline = cmp.Or(max(cfg.Deadline, 0), limit.Deadline)
 	cfg.ReplyTimeout = cmp.Or(cfg.ReplyTimeout, defaultReplyTimeout)
+	cfg.DrainTimeout = cmp.Or(cfg.DrainTimeout, defaultDrainTimeout)
 	cfg.WriteTimeout = cmp.Or(cfg.WriteTimeout, 30*time.Second)
 	cfg.HandshakeTimeout = cmp.Or(cfg.HandshakeTimeout, 10*time.Second)
 	localReader, _ := cfg.Backend.Stale()

@@ -21,7 +21,8 @@ type session struct {
 	in     input
 	out    resp.Writer
 
-	burst      burst
+	burst burst
+	burstEnd
 	dispatcher dispatcher
 	renderer   renderer
 	deferral   deferral
@@ -179,7 +180,7 @@ func (s *session) rejectIfOverLimit() bool {
 func (s *session) startTimer(now time.Time, hasWriteWithoutID bool) {
 	s.timer.neverStreams = s.client.isGoRedis
 	s.timer.start(now, hasWriteWithoutID, s.server.disconnectTime(s.client.opened))
-	if s.draining() && s.drainUntil.Sub(now) < drainReserve {
+	if s.draining() && s.drainUntil.Sub(now) < s.drainReserve() {
 		s.timer.left = 0
 	}
 }
