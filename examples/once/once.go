@@ -6,11 +6,10 @@ package once
 
 import (
 	"context"
-	"crypto/rand"
 	"errors"
-	"fmt"
 	"regexp"
 	"time"
+	"uuid"
 
 	"github.com/redis/go-redis/v9"
 )
@@ -42,14 +41,7 @@ func Eval(ctx context.Context, client *redis.Client, script string, keys []strin
 }
 
 // newID returns a UUIDv7. Quipu stores it for a day, and any other ID for weeks.
-func newID() string {
-	var b [10]byte
-	rand.Read(b[:])         // never fails (crypto/rand)
-	b[0] = b[0]&0x0f | 0x70 // the version
-	b[2] = b[2]&0x3f | 0x80 // the variant
-	ms := time.Now().UnixMilli()
-	return fmt.Sprintf("%08x-%04x-%x-%x-%x", ms>>16, ms&0xffff, b[:2], b[2:4], b[4:])
-}
+func newID() string { return uuid.NewV7().String() }
 
 func send(ctx context.Context, client *redis.Client, requestID string, command []any) *redis.Cmd {
 	ctx, cancel := context.WithTimeout(ctx, retryTimeout)

@@ -1,11 +1,10 @@
 package store
 
 import (
-	"crypto/rand"
 	"encoding/binary"
-	"encoding/hex"
 	"sync"
 	"time"
+	"uuid"
 
 	"github.com/quipudb/quipu/clients/go/quipu"
 )
@@ -54,15 +53,7 @@ func (id RequestID) String() string {
 	if !id.IsUUIDv7 {
 		return id.Key
 	}
-	var b [36]byte
-	k := []byte(id.Key)
-	hex.Encode(b[0:8], k[0:4])
-	hex.Encode(b[9:13], k[4:6])
-	hex.Encode(b[14:18], k[6:8])
-	hex.Encode(b[19:23], k[8:10])
-	hex.Encode(b[24:36], k[10:16])
-	b[8], b[13], b[18], b[23] = '-', '-', '-', '-'
-	return string(b[:])
+	return uuid.UUID([]byte(id.Key)).String()
 }
 
 // ParseRequestID parses a UUIDv7 in its 36-character form (in either case) or an opaque key. The
@@ -82,43 +73,18 @@ func ParseRequestID(key string) (RequestID, error) {
 	return RequestID{Key: key}, nil
 }
 
-// uuidDigitOffsets holds the offset of each byte's two hex digits in the text form of a UUID.
-var uuidDigitOffsets = [16]int{0, 2, 4, 6, 9, 11, 14, 16, 19, 21, 24, 26, 28, 30, 32, 34}
-
+// parseUUIDv7 returns the raw bytes of a UUIDv7. uuid.Parse also accepts braces, URNs and 32 digits. Those forms are
+// stored as opaque keys, so they must stay opaque.
 func parseUUIDv7(s string) (string, bool) {
-	if len(s) != 36 || s[8] != '-' || s[13] != '-' || s[18] != '-' || s[23] != '-' {
+	if len(s) != len("xxxxxxxx-xxxx-xxxx-xxxx-xxxxxxxxxxxx") {
 		return "", false
 	}
-	var b [16]byte
-	digitBits := byte(0) // OR of all digit values; above 15 if any digit is invalid
-	for i, offset := range &uuidDigitOffsets {
-		high, low := hexDigits[s[offset]], hexDigits[s[offset+1]]
-		digitBits |= high | low
-		b[i] = high<<4 | low&15
-	}
-	version, variant := b[6]>>4, b[8]>>6
-	if digitBits > 15 || version != 7 || variant != 0b10 {
+	u, err := uuid.Parse(s)
+	if version, variant := u[6]>>4, u[8]>>6; err != nil || version != 7 || variant != 0b10 {
 		return "", false
 	}
-	return string(b[:]), true
+	return string(u[:]), true
 }
-
-// hexDigits maps a hex digit to its value, and every other byte to 255.
-var hexDigits = func() (t [256]byte) {
-	for c := range t {
-		switch {
-		case c >= '0' && c <= '9':
-			t[c] = byte(c - '0')
-		case c >= 'a' && c <= 'f':
-			t[c] = byte(c - 'a' + 10)
-		case c >= 'A' && c <= 'F':
-			t[c] = byte(c - 'A' + 10)
-		default:
-			t[c] = 255
-		}
-	}
-	return t
-}()
 
 // IDSource generates UUIDv7 request IDs. The IDs increase monotonically unless the clock is set back
 // by more than a minute. An IDSource is safe for concurrent use.
@@ -149,11 +115,9 @@ func (s *IDSource) Next() RequestID {
 	s.last = t
 	s.mu.Unlock()
 
-	var b [16]byte
+	u := uuid.NewV4() // for its variant and its random bits
 	const version = 7
 	ms, counter := t>>12, t&0xfff
-	binary.BigEndian.PutUint64(b[:8], ms<<16|version<<12|counter)
-	rand.Read(b[8:])        // never fails (crypto/rand)
-	b[8] = b[8]&0x3f | 0x80 // set the variant bits to 10
-	return RequestID{Key: string(b[:]), IsUUIDv7: true}
+	binary.BigEndian.PutUint64(u[:8], ms<<16|version<<12|counter)
+	return RequestID{Key: string(u[:]), IsUUIDv7: true}
 }

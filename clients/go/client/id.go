@@ -1,13 +1,11 @@
 package client
 
 import (
-	"crypto/rand"
 	"crypto/sha256"
 	"encoding/binary"
 	"encoding/hex"
 	"fmt"
-	"regexp"
-	"strings"
+	"uuid"
 
 	"github.com/quipudb/quipu/clients/go/quipu"
 )
@@ -16,29 +14,27 @@ import (
 // several calls, for example after the application restarts. Servers reject it once it is older
 // than their retention period, by default 24 hours.
 func (c *Client) NewID() string {
-	var b [16]byte
-	binary.BigEndian.PutUint64(b[:], uint64(c.now().UnixMilli())<<16)
-	rand.Read(b[6:])        // never fails (crypto/rand)
-	b[6] = b[6]&0x0f | 0x70 // the version
-	b[8] = b[8]&0x3f | 0x80 // the variant
-	s := hex.EncodeToString(b[:])
-	return s[:8] + "-" + s[8:12] + "-" + s[12:16] + "-" + s[16:20] + "-" + s[20:]
+	// The timestamp must follow the servers' clock, which uuid.NewV7 does not know.
+	u := uuid.NewV4()
+	random := binary.BigEndian.Uint64(u[:]) & 0xfff
+	binary.BigEndian.PutUint64(u[:], uint64(c.now().UnixMilli())<<16|7<<12|random)
+	return u.String()
 }
-
-var uuidV7 = regexp.MustCompile(`^[0-9a-f]{8}-[0-9a-f]{4}-7[0-9a-f]{3}-[89ab][0-9a-f]{3}-[0-9a-f]{12}$`)
 
 // deriveID returns the ID of a call's further write i. It has the form of the call's ID, and the
 // timestamp of a UUIDv7, so that servers remember both equally long. The libraries of all languages
 // must derive the same IDs.
 func deriveID(id string, i int) string {
-	uuid := strings.ToLower(id)
-	if !uuidV7.MatchString(uuid) {
+	u, err := uuid.Parse(id)
+	text := u.String()
+	// Servers take any other form that uuid.Parse accepts for an opaque key.
+	if version, variant := u[6]>>4, u[8]>>6; err != nil || len(id) != len(text) || version != 7 || variant != 0b10 {
 		digest := sha256.Sum256([]byte(id))
 		return fmt.Sprintf("%x/%d", digest[:16], i)
 	}
-	digest := sha256.Sum256(fmt.Appendf(nil, "%s/%d", uuid, i))
+	digest := sha256.Sum256(fmt.Appendf(nil, "%s/%d", text, i))
 	s := hex.EncodeToString(digest[:])
-	return uuid[:15] + s[:3] + "-8" + s[3:6] + "-" + s[6:18]
+	return text[:15] + s[:3] + "-8" + s[3:6] + "-" + s[6:18]
 }
 
 // Option changes a write such as [Client.Add]. An [Op] or an event has its own fields instead.
