@@ -124,7 +124,8 @@ func (s *sender) begin(ctx context.Context) error {
 // is done, the store is unavailable or the shard is stopped. After an error, mayBeApplied reports
 // whether any attempt may have had or still have an effect.
 func (s *sender) call(ctx context.Context, request []byte) (body []byte, mayBeApplied bool, err error) {
-	for delay := minRetryDelay; ; {
+	retry := doubling(minRetryDelay, maxRetryDelay)
+	for {
 		if err := s.store.available(); err != nil {
 			return nil, mayBeApplied, err
 		}
@@ -144,9 +145,8 @@ func (s *sender) call(ctx context.Context, request []byte) (body []byte, mayBeAp
 		_ = s.owner.route.refresh(ctx) // on failure, try the same owner again
 		select {
 		case <-h.current.Done():
-			delay = minRetryDelay
-		case <-time.After(delay):
-			delay = min(2*delay, maxRetryDelay)
+			retry.Reset()
+		case <-time.After(retry.NextBackOff()):
 		case <-ctx.Done():
 			return nil, mayBeApplied, fmt.Errorf("shard %d: %v: %w", s.owner.index, err, ctx.Err())
 		}
@@ -177,6 +177,7 @@ func (s *sender) attempt(ctx context.Context, h *head, request []byte) ([]byte, 
 		err  error
 	}
 	results := make(chan result)
+	resend := doubling(min(resendDelay, time.Minute), time.Minute)
 	for copies := 1; ; copies++ {
 		s.store.forwarded.Add(1)
 		go func() {
@@ -184,7 +185,7 @@ func (s *sender) attempt(ctx context.Context, h *head, request []byte) ([]byte, 
 			results <- result{body, err}
 		}()
 		select {
-		case <-time.After(backoff(resendDelay, time.Minute, copies-1)):
+		case <-time.After(resend.NextBackOff()):
 		case r := <-results:
 			cancel()
 			for range copies - 1 {
