@@ -175,6 +175,15 @@ func (r *request) loadDeadlinesAndIDs(ctx context.Context) error {
 	return nil
 }
 
+// A commitStage says what commitAll has done about duplicates before it commits a group.
+type commitStage int
+
+const (
+	beforeLookup commitStage = iota // no records have been looked up
+	secondTry                       // the previous group was rejected, and its duplicates have been removed
+	afterLookup                     // the records of all events were looked up once, before an earlier group
+)
+
 // commitAll decides the pending events, one group at a time.
 //
 // The usual cause of a rejected group is a duplicate. So it looks up the records, and tries a second group without the
@@ -184,7 +193,7 @@ func (r *request) loadDeadlinesAndIDs(ctx context.Context) error {
 // If a retry spent a commit on each group of duplicates, it would time out at the same place as the attempt before it.
 // So the first lookup covers all remaining events.
 func (r *request) commitAll(ctx context.Context, pending []int) error {
-	var lookedUp, tryAgain bool
+	stage := beforeLookup
 	for len(pending) > 0 {
 		g := r.newGroup(pending)
 		results, failure := metering.Commit(ctx, r.backend, g.ops, g.watches...)
@@ -192,15 +201,18 @@ func (r *request) commitAll(ctx context.Context, pending []int) error {
 		if err != nil {
 			return err
 		}
-		tryAgain = !tryAgain && errors.Is(failure, quipu.ErrPrecondition)
 		switch {
-		case !tryAgain:
+		case stage == secondTry:
+			stage = afterLookup
 			err = r.commitEach(ctx, r.undecidedOf(g.events))
-		case lookedUp:
-			err = r.decideRetries(ctx, r.undecidedOf(g.events))
-		default:
-			lookedUp = true
+		case !errors.Is(failure, quipu.ErrPrecondition):
+			err = r.commitEach(ctx, r.undecidedOf(g.events))
+		case stage == beforeLookup:
+			stage = secondTry
 			err = r.decideRetries(ctx, r.undecidedOf(pending))
+		default:
+			stage = secondTry
+			err = r.decideRetries(ctx, r.undecidedOf(g.events))
 		}
 		if err != nil {
 			return err
