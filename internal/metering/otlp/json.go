@@ -41,7 +41,8 @@ func measureJSON(body []byte) (int, error) {
 }
 
 // jsonToProtobuf translates a request, and stops at the first error. The JSON decoder of pdata is not safe for hostile
-// input: it continues after an error, and can then recurse without a limit, even if the JSON is flat.
+// input: it continues after an error, and can then recurse without a limit, even if the JSON is flat. Package protojson
+// fails a whole export for one string with invalid UTF-8, and takes the hex IDs of exemplars for base64.
 func jsonToProtobuf(body []byte) ([]byte, error) {
 	d := jsontext.NewDecoder(bytes.NewBuffer(body), jsontext.AllowDuplicateNames(true), jsontext.AllowInvalidUTF8(true))
 	out, err := appendMessage(make([]byte, 0, len(body)), d, requestDescriptor, 0)
