@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"path/filepath"
-	"regexp"
 	"slices"
 	"strings"
 	"sync"
@@ -234,7 +233,7 @@ func (l *eventLoader) read(ctx context.Context, add func(*eventfile.Row) error) 
 			l.showProgress("%d rows", rows)
 		}
 		if row.Err != nil {
-			l.reject(row.Position, row.Err.Error())
+			l.reject(row.Position, "field "+row.ErrField, row.Err.Error())
 			return nil
 		}
 		return add(row)
@@ -249,9 +248,9 @@ func (l *eventLoader) showProgress(format string, args ...any) {
 	}
 }
 
-func (l *eventLoader) reject(position eventfile.Position, message string) {
+func (l *eventLoader) reject(position eventfile.Position, cause, message string) {
 	l.totals.Rejected++
-	l.failures.print(l.progress, position, message)
+	l.failures.print(l.progress, position, cause, message)
 }
 
 func textBytes(row *eventfile.Row) int {
@@ -307,9 +306,10 @@ func (l *eventLoader) record(position eventfile.Position, result client.EventRes
 		if !rejected {
 			return result.Err
 		}
-		l.failures.print(l.progress, position, "the outcome is unknown, and a retry was rejected: "+rejection.Detail)
+		l.failures.print(l.progress, position, "unknown "+rejection.Reason,
+			"the outcome is unknown, and a retry was rejected: "+rejection.Detail)
 	case rejected:
-		l.reject(position, fmt.Sprintf("rejected (%s): %s", rejection.Reason, rejection.Detail))
+		l.reject(position, rejection.Reason, fmt.Sprintf("rejected (%s): %s", rejection.Reason, rejection.Detail))
 	default:
 		return result.Err
 	}
@@ -320,10 +320,10 @@ func (l *eventLoader) record(position eventfile.Position, result client.EventRes
 type rowFailures struct{ kinds []*failureKind }
 
 type failureKind struct {
-	pattern string // the message without its values
-	first   string
-	count   int
-	last    eventfile.Position
+	cause string // such as the invalid field, or the reason that the server gave
+	first string
+	count int
+	last  eventfile.Position
 }
 
 const (
@@ -331,14 +331,11 @@ const (
 	maxFailureKinds = 50 // any further kinds are counted with the last
 )
 
-var failureValues = regexp.MustCompile(`"(\\.|[^"\\])*"|'.'|\d+`)
-
-func (f *rowFailures) print(out *progress, position eventfile.Position, message string) {
-	pattern := failureValues.ReplaceAllString(message, "")
-	i := slices.IndexFunc(f.kinds, func(k *failureKind) bool { return k.pattern == pattern })
+func (f *rowFailures) print(out *progress, position eventfile.Position, cause, message string) {
+	i := slices.IndexFunc(f.kinds, func(k *failureKind) bool { return k.cause == cause })
 	if i < 0 {
 		if len(f.kinds) < maxFailureKinds {
-			f.kinds = append(f.kinds, &failureKind{pattern: pattern, first: message})
+			f.kinds = append(f.kinds, &failureKind{cause: cause, first: message})
 		}
 		i = len(f.kinds) - 1
 	}

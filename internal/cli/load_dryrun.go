@@ -56,7 +56,7 @@ func (l *eventLoader) dryRun(ctx context.Context, asJSON bool) error {
 	summary := loadSummary{First: []printedEvent{}, Names: make(map[string]*nameTotals)}
 	err := l.read(ctx, func(row *eventfile.Row) error {
 		if err := summary.add(row); err != nil {
-			l.reject(row.Position, err.Error())
+			l.reject(row.Position, "totals", err.Error())
 		}
 		return nil
 	})

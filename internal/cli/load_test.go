@@ -209,3 +209,27 @@ users  1       0                1          0
 		}
 	}
 }
+
+// TestLoadInterrupted checks that a load fails if Ctrl-C stops it, even if no row is left to read.
+func TestLoadInterrupted(t *testing.T) {
+	path := writeEvents(t, `{"id":"1",NOW,"name":"n"}`)
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	input, err := eventfile.Open(ctx, []string{path}, eventfile.Options{}, func(int) {})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer input.Close()
+	l := eventLoader{input: input, progress: new(progress)}
+	l.send = func(_ context.Context, events ...quipu.Event) ([]client.EventResult, error) {
+		cancel()
+		return make([]client.EventResult, len(events)), nil
+	}
+	if err := l.load(ctx); err == nil || !strings.HasPrefix(err.Error(), "interrupted; it is safe") {
+		t.Errorf("got %v while sending, want an interruption", err)
+	}
+	command := usageLoadCmd{Files: []string{path}, DryRun: true}
+	if err := command.Run(ctx); err == nil || err.Error() != "interrupted; nothing was counted" {
+		t.Errorf("got %v while checking, want an interruption", err)
+	}
+}

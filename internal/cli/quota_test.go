@@ -180,7 +180,10 @@ func TestQuotaAtDate(t *testing.T) {
 		flags := " --step month --tenant " + tenant
 		run(t, "quota consume ann 9 --limit 100"+flags, 0)
 		for date, used := range map[string]string{"2030-01-01": "7", "2030-01-31": "7", "2030-02-01": "9"} {
-			expectExit(t, "quota list --at "+date+flags, 0, used+"\t0\t100\tmonth\tann")
+			list, want := "quota list --at "+date+flags, used+"\t0\t100\tmonth\tann\n"
+			if stdout, err := quipuCommand(t, list).Output(); err != nil || string(stdout) != want {
+				t.Errorf("quipu %s: got %q and the error %v, want %q", list, stdout, err, want)
+			}
 			expectExit(t, "quota check ann --limit 100 --at "+date+flags, 0, "used "+used+" of 100")
 		}
 	}

@@ -10,6 +10,7 @@ import (
 	"reflect"
 	"regexp"
 	"slices"
+	"strconv"
 	"strings"
 
 	"github.com/alecthomas/kong"
@@ -77,7 +78,7 @@ func (f *ConfigFile) read() (*yaml.Node, error) {
 		if err := decoder.Decode(&document); errors.Is(err, io.EOF) {
 			return root, nil
 		} else if err != nil {
-			return nil, f.syntaxError(text, err)
+			return nil, f.syntaxError(err)
 		}
 		switch content := document.Content[0]; {
 		case content.ShortTag() == "!!null":
@@ -91,33 +92,26 @@ func (f *ConfigFile) read() (*yaml.Node, error) {
 	}
 }
 
-var (
-	unknownAnchor   = regexp.MustCompile(`unknown anchor '(.*)' referenced`)
-	unfinishedToken = regexp.MustCompile(`could not find expected ':'|unexpected end of stream`)
-)
-
 const quoteHint = "put quotes around text that starts with a symbol such as *, ! or &"
 
-// syntaxError rewrites an error of the YAML parser. The parser takes an unquoted value that starts with
-// an asterisk for an alias, and repeats it in the error even though it may be a secret.
-func (f *ConfigFile) syntaxError(text []byte, err error) error {
-	if match := unknownAnchor.FindStringSubmatch(err.Error()); match != nil {
-		before, _, _ := bytes.Cut(text, []byte("*"+match[1]))
-		return fmt.Errorf("%s:%d: invalid YAML; %s", f.Path, 1+bytes.Count(before, []byte("\n")), quoteHint)
-	}
+// syntaxError rewrites an error of the YAML parser.
+func (f *ConfigFile) syntaxError(err error) error {
 	load, ok := errors.AsType[*yaml.LoadError](err)
 	if !ok {
 		return fmt.Errorf("%s: invalid YAML: %w", f.Path, err)
 	}
-	line := load.Mark.Line
-	switch {
+	lines := strconv.Itoa(load.Mark.Line)
+	switch start := load.ContextMark.Line; {
 	case load.Stage == yaml.ReaderStage:
 		return fmt.Errorf("%s: invalid YAML: %s; save the file as UTF-8 text", f.Path, load.Message)
-	case load.Stage == yaml.ScannerStage && unfinishedToken.MatchString(load.Message):
-		line = load.ContextMark.Line // where the key or the quote starts, not where the parser gave up
+	case load.Stage == yaml.ComposerStage:
+		// An unquoted value that starts with an asterisk is an alias. The message repeats it, but it may be a secret.
+		return fmt.Errorf("%s:%s: invalid YAML; %s", f.Path, lines, quoteHint)
+	case load.Stage == yaml.ScannerStage && start > 0 && start < load.Mark.Line:
+		lines = fmt.Sprintf("%d-%s", start, lines) // from the start of the key or the quote to where the parser gave up
 	}
-	return fmt.Errorf("%s:%d: invalid YAML: %s; indent with spaces, put a space after each key's colon, and %s",
-		f.Path, line, load.Message, quoteHint)
+	return fmt.Errorf("%s:%s: invalid YAML: %s; indent with spaces, put a space after each key's colon, and %s",
+		f.Path, lines, load.Message, quoteHint)
 }
 
 // checkKeys reports the duplicate keys of a mapping and of the mappings in it.

@@ -22,6 +22,8 @@ type Row struct {
 	// IsRepeat is true if an earlier row has the same event. It is set only in a dry run.
 	IsRepeat bool
 	Err      error
+	// ErrField is the event's field that caused Err, or "" if the row is malformed as a whole.
+	ErrField string
 
 	valid usage.Event
 	title *column // whose cell says "Total" or the like, if any

@@ -98,9 +98,9 @@ func (p *parser) parse(r record) *Row {
 	}
 	// An event without a value counts 1, which is wrong if the value is merely missing.
 	needed := p.needed
-	note := func(err error) { // the other cells may still have problems
-		if row.Err == nil {
-			row.Err = err
+	note := func(field string, err error) { // the other cells may still have problems
+		if row.Err == nil && err != nil {
+			row.Err, row.ErrField = err, field
 		}
 	}
 	clear(p.idParts)
@@ -113,13 +113,13 @@ func (p *parser) parse(r record) *Row {
 			if field == fieldValue || field == fieldItem && needed == "" {
 				needed = field
 			}
-			note(p.setField(field, c))
+			note(field, p.setField(field, c))
 		}
 		for _, label := range c.column.labels {
-			note(p.setLabel(label, c))
+			note(fieldLabels, p.setLabel(label, c))
 		}
 		if c.column.idPart >= 0 && !p.isNull(c) {
-			note(p.setIDPart(c))
+			note(fieldID, p.setIDPart(c))
 		}
 	}
 	if p.IDFromContent {
@@ -129,17 +129,19 @@ func (p *parser) parse(r record) *Row {
 	}
 	switch {
 	case row.Time.IsZero() && row.title != nil:
-		row.Err = errors.New("the row looks like a row of totals, not an event; delete it")
+		row.Err, row.ErrField = errors.New("the row looks like a row of totals, not an event; delete it"), ""
 	case row.Err != nil:
 	case row.Time.IsZero(): // such an event would count again once its ID has expired
-		row.Err = errors.New("time is required, such as 2026-03-01T09:00:00Z")
+		note(fieldTime, errors.New("time is required, such as 2026-03-01T09:00:00Z"))
 	case row.ID == "":
-		row.Err = errors.New("id must not be empty")
+		note(fieldID, errors.New("id must not be empty"))
 	case needed != "" && !row.HasValue && row.Item == "":
-		row.Err = fmt.Errorf("%s must not be empty or null", needed)
+		note(needed, fmt.Errorf("%s must not be empty or null", needed))
 	default:
 		if row.valid, row.Err = p.validator.Validate(&row.EventFields); row.Err == nil {
 			p.check.addValue(row)
+		} else if invalid, ok := errors.AsType[*quipu.Error](row.Err); ok {
+			row.ErrField = invalid.Field
 		}
 	}
 	if row.Err == nil || row.title == nil { // a total includes the malformed rows
