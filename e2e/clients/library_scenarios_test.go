@@ -31,6 +31,7 @@ var oddNames = []string{"a/b", "a%2Fb", "..", ".", "a/../b", "?a=b&c", "#", " a 
 type libraryScenarios struct {
 	libraries []*library
 	cluster   *e2e.Cluster
+	nodes     []*e2e.Server
 	haproxy   string // URL
 	secured   *e2e.SecuredNode
 }
@@ -47,6 +48,7 @@ func TestLibraryScenarios(t *testing.T) {
 		}
 	}
 	s.cluster = e2e.StartLoopbackCluster(t, 3, "--dead-after=0", "--tenant-rate-limit", strings.Join(limits, ","))
+	s.nodes = s.cluster.Nodes
 	httpAddr, _ := startHAProxy(t, s.cluster.Nodes)
 	s.haproxy = "http://" + httpAddr
 
@@ -91,12 +93,6 @@ func TestLibraryScenarios(t *testing.T) {
 	s.run(t, "quota search", s.quotaSearch)
 	s.run(t, "rejections", s.rejections)
 	s.run(t, "bad call", s.badCall)
-	s.run(t, "lone calls", inRounds(loneCalls))
-	s.run(t, "in-flight limit", inFlightLimit)
-	s.run(t, "second request", inRounds(secondRequest))
-	s.run(t, "full groups", fullGroups)
-	s.run(t, "hung requests", inRounds(hungRequests))
-	s.run(t, "recovery after a stall", inRounds(recoveryAfterStall))
 	s.run(t, "listings", s.listings)
 	t.Run("crowd", s.crowd)
 	t.Run("kills", func(t *testing.T) {
@@ -114,7 +110,7 @@ func (s *libraryScenarios) run(t *testing.T, name string, scenario func(caller))
 	t.Run(name, func(t *testing.T) {
 		caller{t: t}.sideBySide(names, func(c caller, name string) {
 			c.library = s.libraries[slices.Index(names, name)]
-			c.config.Servers = e2e.ServerURLs(s.cluster.Nodes)
+			c.config.Servers = e2e.ServerURLs(s.nodes)
 			scenario(c)
 		})
 	})

@@ -27,9 +27,11 @@ const (
 	// maxGroupBytes keeps a request within a proxy's buffer, so that the proxy can retry it. It leaves room for
 	// the longest text around the entries.
 	maxGroupBytes = 32<<10 - len(`{"requests":[]}`)
-	// maxGroupWait keeps requests to a hung node from holding up the calls that a proxy would send to another node.
-	maxGroupWait = 100 * time.Millisecond
 )
+
+// maxGroupWait keeps requests to a hung node from holding up the calls that a proxy would send to another node. Only the
+// tests in e2e/clients change it.
+var maxGroupWait = 100 * time.Millisecond
 
 type sharer struct {
 	send func(context.Context, message) reply

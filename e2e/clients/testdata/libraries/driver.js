@@ -3,6 +3,12 @@ const { createInterface } = require('node:readline');
 const { inspect } = require('node:util');
 const quipu = require('quipu-client');
 
+// library_sharing_test.go slows the library's time down.
+const slowdown = Number(process.env.SLOWDOWN ?? 1);
+const [realTimeout, realNow] = [setTimeout, performance.now.bind(performance)];
+globalThis.setTimeout = (callback, ms, ...args) => realTimeout(callback, ms * slowdown, ...args);
+performance.now = () => realNow() / slowdown;
+
 const clients = new Map();
 
 function connect(config) {

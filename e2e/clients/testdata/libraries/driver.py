@@ -15,6 +15,7 @@ from types import SimpleNamespace
 import quipu_client as quipu
 
 IS_ASYNC = sys.argv[1] == "async"
+quipu._share.MAX_GROUP_WAIT *= int(os.environ.get("SLOWDOWN", "1"))  # see library_sharing_test.go
 threads = ThreadPoolExecutor(max_workers=512)
 
 
