@@ -85,9 +85,12 @@ func compareDumps(t *testing.T, b builds, seed uint64) {
 			t.Parallel()
 			steps := slices.Concat(s.retriable, s.timed)
 			want, got := previous.dump(t, steps, version), current.dump(t, steps, version)
-			// A dump omits invalid requests, such as those for a later feature. A mistake in the generator could
-			// thus leave nothing to compare.
-			if kept := strings.Count(want, "\n----\n"); kept < len(steps)/2 {
+			// A dump omits invalid requests, so a mistake in the generator could leave nothing to compare.
+			minKept := len(steps) * 3 / 4
+			if version < store.HistoryVersion { // requests for later features are invalid too
+				minKept = len(steps) / 2
+			}
+			if kept := strings.Count(want, "\n----\n"); kept < minKept {
 				t.Errorf("the release's dump has only %d of the %d steps", kept, len(steps))
 			}
 			if got != want {

@@ -33,7 +33,8 @@ type answer struct {
 
 func testHandovers(t *testing.T, b builds, seed uint64) {
 	var steps []step
-	for _, s := range generate(seed, time.Now().UTC().Truncate(time.Second)) {
+	// No point may be dated in the future, or its retry in a later minute would update its service's last point.
+	for _, s := range generate(seed, time.Now().Add(-time.Minute).UTC().Truncate(time.Second)) {
 		steps = append(steps, s.retriable...)
 	}
 	stores := map[string]func(*testing.T) *e2e.Server{
@@ -124,8 +125,7 @@ func (h *handover) retry(n *e2e.Server, b build) (backup string) {
 	}
 	run(h.t, b.quipu("backup", after, "--server", n.HTTPAddr))
 	compareSnapshots(h.t, "retries with the "+b.name+" build have changed the data",
-		readSnapshot(h.t, after).withoutLastPoints().withoutNewFields(),
-		readSnapshot(h.t, before).withoutLastPoints().withoutNewFields())
+		readSnapshot(h.t, after).withoutNewFields(), readSnapshot(h.t, before).withoutNewFields())
 	return before
 }
 

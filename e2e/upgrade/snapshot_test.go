@@ -114,16 +114,6 @@ func (s snapshot) withoutClock() snapshot {
 	return result
 }
 
-// withoutLastPoints omits the minute in which each service was last heard from. If a point is dated in the future,
-// a retry in a later minute updates that.
-func (s snapshot) withoutLastPoints() snapshot {
-	result := maps.Clone(s)
-	maps.DeleteFunc(result, func(key snapshotKey, _ snapshotValue) bool {
-		return strings.HasPrefix(key.Name, naming.HiddenPrefix+"o/s/")
-	})
-	return result
-}
-
 // withoutNewFields omits the fields that version 4 adds to a calendar, and the calendar's size and revision. Once the
 // upgrade is finished, a tenant's first write adds them, even if that write is a retry.
 func (s snapshot) withoutNewFields() snapshot {

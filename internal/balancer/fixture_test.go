@@ -221,10 +221,10 @@ func freeAddr(t *testing.T) string {
 	return addr
 }
 
-// forEachBalancer runs test as a subtest for HAProxy and for NGINX.
-func forEachBalancer(t *testing.T, test func(t *testing.T, f *fixture)) {
+// forEachBalancer runs test as a subtest for HAProxy and for NGINX. For edits, see newFixtureWithDeadline.
+func forEachBalancer(t *testing.T, test func(t *testing.T, f *fixture), edits ...string) {
 	for _, kind := range []string{"haproxy", "nginx"} {
-		t.Run(kind, func(t *testing.T) { test(t, newFixture(t, kind)) })
+		t.Run(kind, func(t *testing.T) { test(t, newFixtureWithDeadline(t, kind, time.Second, edits...)) })
 	}
 }
 

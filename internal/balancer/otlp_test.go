@@ -115,6 +115,12 @@ func TestExportToHungNode(t *testing.T) {
 	}, "timeout connect 500ms", "timeout connect 10s") // a busy machine is slow to finish so many handshakes at once
 }
 
+// patientChecks keeps the nodes of a busy machine from failing HAProxy's checks, which would select a shorter timeout.
+var patientChecks = []string{
+	"timeout connect 500ms", "timeout connect 10s", "timeout check 450ms", "timeout check 10s",
+	"inter 200ms fastinter 50ms", "inter 10s fastinter 10s",
+}
+
 // TestSlowMetrics checks that scrapes and an export of 1 MB may outlast the nodes' deadline.
 func TestSlowMetrics(t *testing.T) {
 	t.Parallel()
@@ -125,9 +131,10 @@ func TestSlowMetrics(t *testing.T) {
 				respondGRPC(w, r)
 			})
 		}
-		// On a busy machine, all nodes can fail their checks, which selects the shorter timeout.
 		for _, path := range []string{scrapePath, "/v1/tenants/t/metrics/quotas"} {
-			poll.Until(t, "a scrape of "+path, func() bool { return f.send("GET", path, "") == http.StatusOK })
+			if status := f.send("GET", path, ""); status != http.StatusOK {
+				t.Errorf("got status %d for a scrape of %s, want 200", status, path)
+			}
 		}
 
 		exports := []export{{"Content-Length", 1e6}, {"one chunk", 1e6}, {"small chunks", 1e6}}
@@ -135,5 +142,5 @@ func TestSlowMetrics(t *testing.T) {
 			exports = append(exports, export{"gRPC", 1e6})
 		}
 		f.checkExports(poll.Timeout, exports)
-	})
+	}, patientChecks...)
 }
