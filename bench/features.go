@@ -5,6 +5,7 @@ package main
 
 import (
 	"fmt"
+	"path/filepath"
 	"runtime"
 	"slices"
 	"sync"
@@ -31,13 +32,11 @@ type feature struct {
 	peer      serverKind
 	// load and loadPeer prepare a new server, and are not measured. Either may be nil.
 	load, loadPeer func(*site)
-	jobs           []featureJob
-	// newJobs cannot run on release 0.2.0, so a run with -baseline omits them.
-	newJobs []featureJob
+	jobs           []job
 }
 
-// A featureJob is one use of a feature, through one interface.
-type featureJob struct {
+// A job is one use of a feature, through one interface.
+type job struct {
 	name, via, label string
 	want             func(*site) tally
 	quipu, peer      action // peer is nil if there is none
@@ -62,11 +61,11 @@ var sizeFactors = []int{1, 10}
 const totalUnit = "total-us/op"
 
 func features(b *h.Build) {
-	scripts, emptyPostgres := newListingScripts(), sync.OnceValue(newPostgres)
+	scripts := newListingScripts()
 	for _, f := range featureList {
 		sites := make(map[string]func() *site)
-		define := func(add func(string, func() h.Metrics), j featureJob, factor int, kind serverKind, run action) {
-			start := func() *site { return f.start(b, kind, h.Size(f.size)*factor, scripts, emptyPostgres) }
+		define := func(add func(string, func() h.Metrics), j job, factor int, kind serverKind, run action) {
+			start := func() *site { return f.start(b, kind, h.Size(f.size)*factor, scripts) }
 			key := siteKeys(factor, kind)
 			if sites[key] == nil {
 				sites[key] = sync.OnceValue(start)
@@ -83,13 +82,9 @@ func features(b *h.Build) {
 				return s.measure(run, j.want, 0)
 			})
 		}
-		for i, j := range f.allJobs() {
-			add := b.Case
-			if i >= len(f.jobs) {
-				add = b.Reference
-			}
+		for _, j := range f.jobs {
 			for _, factor := range sizeFactors {
-				define(add, j, factor, f.server, j.quipu)
+				define(b.Case, j, factor, f.server, j.quipu)
 				if j.peer != nil {
 					define(b.Reference, j, factor, f.peer, j.peer)
 				}
@@ -98,10 +93,27 @@ func features(b *h.Build) {
 	}
 }
 
-func (f feature) allJobs() []featureJob { return slices.Concat(f.jobs, f.newJobs) }
+// start starts a server, and loads the feature's data. The inputs depend only on the seed and the size.
+func (f feature) start(b *h.Build, kind serverKind, size int, scripts listingScripts) *site {
+	flags := slices.Concat([]string{longDeadline, "--memory-limit=1GiB"}, f.flags)
+	s := startSite(b, kind, h.Options{Flags: flags, TestClock: f.testClock})
+	s.size, s.scripts, s.file, s.rng = size, scripts, filepath.Join(h.TempDir(), "file"), h.NewRand(size)
+	s.names = randomCustomers(s.rng, size)
+	for range size {
+		s.values = append(s.values, 1+s.rng.Int64N(1000))
+	}
+	switch {
+	case s.cluster == nil && f.loadPeer != nil:
+		f.loadPeer(s)
+	case s.cluster != nil && f.load != nil:
+		f.load(s)
+		waitUntilIdle(s.cluster, 100*time.Millisecond, 0.1) // or a job would pay for the compactions of the load
+	}
+	return s
+}
 
 // jobKeys and siteKeys return the two halves of the name of a case.
-func (f feature) jobKeys(j featureJob) string {
+func (f feature) jobKeys(j job) string {
 	return fmt.Sprintf("feature=%s/job=%s/via=%s", f.name, j.name, j.via)
 }
 

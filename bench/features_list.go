@@ -9,21 +9,21 @@ import (
 
 // featureList defines the cases of the scenario "features", and the rows of its table.
 var featureList = []feature{
-	{name: "adds", size: 5000, writes: true, server: embeddedNode, peer: redisPeer, jobs: []featureJob{
+	{name: "adds", size: 5000, writes: true, server: embeddedNode, peer: redisPeer, jobs: []job{
 		{"batch", "http", "Adds in batches", each(1), addBatches, addBatches},
 		{"batch", "resp", "Adds in pipelines", each(1), addPipelines, addPipelines},
 		{"hincrby", "resp", "`HINCRBY` in pipelines", allValues, fieldIncrements, fieldIncrements},
 	}},
-	{name: "lone-adds", size: 100, writes: true, server: embeddedNode, peer: redisPeer, jobs: []featureJob{
+	{name: "lone-adds", size: 100, writes: true, server: embeddedNode, peer: redisPeer, jobs: []job{
 		{"add", "http", "Adds, one at a time", each(1), loneAdds, loneAdds},
 	}},
-	{name: "commands", size: 3, writes: true, server: embeddedNode, peer: redisPeer, jobs: []featureJob{
+	{name: "commands", size: 3, writes: true, server: embeddedNode, peer: redisPeer, jobs: []job{
 		{"add", "cli", "`quipu add`", allValues, addCommands, addCommands},
 	}},
 	{
 		name: "counters", size: 10_000, server: embeddedNode, peer: redisPeer,
 		load: steps(setCounters, (*site).restart), loadPeer: setCounters,
-		jobs: []featureJob{
+		jobs: []job{
 			{"get", "resp", "`GET` in pipelines", allValues, getCounters, getCounters},
 			{"list", "resp", "List counters", allValues, scanAll, scanAll},
 			{"list", "http", "List counters", allValues, getPages("/counters?limit=1000"), scanAll},
@@ -40,26 +40,26 @@ var featureList = []feature{
 	{
 		name: "patterns", size: 10_000, server: embeddedNode, peer: redisPeer,
 		load: steps(setCounters, setJobKeys, (*site).restart), loadPeer: steps(setCounters, setJobKeys),
-		jobs: []featureJob{
+		jobs: []job{
 			{"scan", "resp", "`SCAN MATCH job:*`, per stored key", jobKeys, scanJobKeys, scanJobKeys},
 		},
 	},
 	{
 		name: "small-keys", size: 2000, server: embeddedNode, peer: redisPeer, load: fillSmallKeys, loadPeer: fillSmallKeys,
-		jobs: []featureJob{
+		jobs: []job{
 			{"hgetall", "resp", "`HGETALL` of 10 fields, in pipelines", each(few), getSmallHashes, getSmallHashes},
 			{"smembers", "resp", "`SMEMBERS` of 10 items, in pipelines", each(few), getSmallSets, getSmallSets},
 		},
 	},
 
-	{name: "new-set", size: 20_000, writes: true, server: embeddedNode, peer: redisPeer, jobs: []featureJob{
+	{name: "new-set", size: 20_000, writes: true, server: embeddedNode, peer: redisPeer, jobs: []job{
 		{"add", "http", "`POST /items`, new set", each(1), itemPosts(""), memberAdds("")},
 		{"add", "resp", "`SADD`, new set", each(1), memberAdds(""), memberAdds("")},
 	}},
 	{
 		name: "stored-set", size: 20_000, writes: true, server: embeddedNode, peer: redisPeer,
 		load: steps(postItems(""), (*site).restart), loadPeer: addMembers(""),
-		jobs: []featureJob{
+		jobs: []job{
 			{"known", "http", "`POST /items`, known items", each(1), itemPosts(""), memberAdds("")},
 			{"new", "http", "`POST /items`, new items", twiceTheItems, itemPosts("new-"), memberAdds("new-")},
 		},
@@ -67,7 +67,7 @@ var featureList = []feature{
 	{
 		name: "items", size: 10_000, server: embeddedNode, peer: redisPeer,
 		load: steps(postItems(""), (*site).restart), loadPeer: addMembers(""),
-		jobs: []featureJob{
+		jobs: []job{
 			{"list", "resp", "List items", each(1), scanMembers, scanMembers},
 			{"list", "go", "List items", each(1), goItems, scanMembers},
 		},
@@ -75,29 +75,27 @@ var featureList = []feature{
 
 	{
 		name: "writes", size: 5000, writes: true, server: embeddedNode, peer: postgresPeer, loadPeer: createJobSchema,
-		jobs: []featureJob{
+		jobs: []job{
 			{"event", "http", "Events in batches", each(1), eventBatches, eventBatches},
 			{"consume", "http", "Consumes in batches", each(1), consumeBatches, consumeBatches},
 		},
 	},
-	{name: "reservations", size: 50, writes: true, server: embeddedNode, jobs: []featureJob{
+	{name: "reservations", size: 50, writes: true, server: embeddedNode, jobs: []job{
 		{"settle", "go", "Reserve and settle, one at a time", allValues, writeThen(reserveAndSettle, goQuotas), nil},
 	}},
-	{name: "balances", size: 50, server: embeddedNode, load: consumeQuotas, newJobs: []featureJob{
+	{name: "balances", size: 50, server: embeddedNode, load: consumeQuotas, jobs: []job{
 		{"balance", "go", "Balances, one at a time", allValues, goBalances, nil},
 	}},
 	{
 		name: "quotas", size: 10_000, server: embeddedNode, flags: []string{"--memory-limit=256MiB"}, peer: postgresPeer,
 		load: steps(consumeQuotas, (*site).restart), loadPeer: insertQuotas,
-		jobs: []featureJob{
+		jobs: []job{
 			{"list", "http", "List quotas", allValues, getPages("/quotas?limit=1000"), selectQuotas},
 			{"list", "cli", "List quotas", allValues, runCommand("quota list", column{"cus_", 0}), runPsql("TABLE quotas")},
 			{"list", "go", "List quotas", allValues, goQuotas, selectQuotas},
 			{"list", "python", "List quotas", allValues, runScript("python", "quotas"), nil},
 			{"list", "typescript", "List quotas", allValues, runScript("typescript", "quotas"), nil},
 			{"scrape", "http", "Scrape quotas", allValues, scrapeQuotas, nil},
-		},
-		newJobs: []featureJob{
 			{"busy-scrape", "http", "Scrape quotas while a tenant posts items", allValues, besideItems(scrapeQuotas), nil},
 			{"search", "http", "Search quotas, per stored quota", firstValue, searchQuotas, searchQuotas},
 		},
@@ -105,7 +103,7 @@ var featureList = []feature{
 	{
 		name: "quota-history", size: 10_000, server: embeddedNode, testClock: quotaMonth, peer: postgresPeer,
 		load: steps(consumeQuotas, leaveQuotaMonth), loadPeer: insertQuotas,
-		newJobs: []featureJob{
+		jobs: []job{
 			{"list", "http", "List the quotas of an earlier month", allValues, listQuotaMonth, selectQuotas},
 			{"started", "http", "List the periods that began in a month", allValues, listStartedPeriods, selectQuotas},
 			{"check", "go", "Read 100 quotas of an earlier month, per stored quota", firstHundred, checkQuotaMonth, nil},
@@ -115,7 +113,7 @@ var featureList = []feature{
 	{
 		name: "usage", size: 10_000, server: embeddedNode, peer: postgresPeer,
 		load: steps(sendEvents, (*site).restart), loadPeer: insertEventRows,
-		jobs: []featureJob{
+		jobs: []job{
 			{"report", "http", "Report by subject", allValues, reportPages, selectReport},
 			{"report", "cli", "Report by subject", allValues, runCommand(reportCommand, lastColumn), runPsql(reportSQL)},
 			{"report", "go", "Report by subject", allValues, goReport, selectReport},
@@ -123,20 +121,18 @@ var featureList = []feature{
 			{"report", "typescript", "Report by subject", allValues, runScript("typescript", "report"), nil},
 			{"csv", "cli", "Report by subject as CSV", allValues, runCommand(reportCommand+" --csv", lastColumn), copyReport},
 			{"top", "http", "Top 10, per stored subject", topValues, getPages(reportPath + "&top=10"), selectTop},
-		},
-		newJobs: []featureJob{
 			{"export", "cli", "`quipu export` of usage", allValues, runCommand("export", lastColumn), copyAsJSON},
 		},
 	},
 	{
 		name: "erasure", size: 10_000, server: embeddedNode, peer: postgresPeer,
 		load: steps(sendEvents, eraseNobody, (*site).restart), loadPeer: insertEventRows,
-		jobs: []featureJob{{"report", "http", "Report by subject after an erasure", allValues, reportPages, selectReport}},
+		jobs: []job{{"report", "http", "Report by subject after an erasure", allValues, reportPages, selectReport}},
 	},
 	{
 		name: "erasing", size: 2000, writes: true, server: embeddedNode, peer: postgresPeer,
 		load: sendEvents, loadPeer: insertEventRows,
-		jobs: []featureJob{{
+		jobs: []job{{
 			"erase", "go", "Erase 20 subjects, per stored subject", remainingValues,
 			writeThen(eraseCustomers, reportPages), writeThen(eraseCustomers, selectReport),
 		}},
@@ -144,42 +140,42 @@ var featureList = []feature{
 	{
 		name: "distinct", size: 1000, server: embeddedNode, peer: postgresPeer,
 		load: steps(sendSeats, (*site).restart), loadPeer: insertSeats,
-		jobs: []featureJob{{"report", "http", "Distinct items of two days, by subject", each(2), reportSeats, selectSeats}},
+		jobs: []job{{"report", "http", "Distinct items of two days, by subject", each(2), reportSeats, selectSeats}},
 	},
-	{name: "backup", size: 5000, writes: true, server: embeddedNode, load: sendEvents, jobs: []featureJob{
+	{name: "backup", size: 5000, writes: true, server: embeddedNode, load: sendEvents, jobs: []job{
 		{"backup", "cli", "`quipu backup`, per subject", allValues, backUp, nil},
 	}},
 
-	{name: "sums", size: 5000, writes: true, server: embeddedNode, load: encodeExports(false), jobs: []featureJob{
+	{name: "sums", size: 5000, writes: true, server: embeddedNode, load: encodeExports(false), jobs: []job{
 		{"export", "otlp", "Points of sums", exportedTotals, exportPoints, nil},
 	}},
-	{name: "histograms", size: 1000, writes: true, server: embeddedNode, load: encodeExports(true), jobs: []featureJob{
+	{name: "histograms", size: 1000, writes: true, server: embeddedNode, load: encodeExports(true), jobs: []job{
 		{"export", "otlp", "Points of histograms", exportedTotals, exportPoints, nil},
 	}},
 	{
 		name: "services", size: 2000, server: embeddedNode,
-		load:    steps(encodeExports(true), func(s *site) { s.sendExports() }, (*site).restart),
-		newJobs: []featureJob{{"routes", "http", "A service's routes, per stored point", allRequests, getRoutes, nil}},
+		load: steps(encodeExports(true), func(s *site) { s.sendExports() }, (*site).restart),
+		jobs: []job{{"routes", "http", "A service's routes, per stored point", allRequests, getRoutes, nil}},
 	},
 
 	{
 		name: "csv", size: 5000, writes: true, server: embeddedNode, peer: postgresPeer,
 		load: writeEventFile(csvEvents, 8), loadPeer: steps(writeEventFile(csvEvents, 8), createEventTable),
-		newJobs: []featureJob{{
+		jobs: []job{{
 			"load", "cli", "`quipu usage load` of CSV", allValues,
 			writeThen(loadEventFile(), reportPages), writeThen(copyEventFile, selectReport),
 		}},
 	},
 	{
 		name: "jsonl", size: 5000, writes: true, server: embeddedNode, load: writeEventFile(jsonEvents, 8),
-		jobs: []featureJob{
+		jobs: []job{
 			{"load", "cli", "`quipu usage load` of JSON Lines", allValues, writeThen(loadEventFile(), reportPages), nil},
 		},
 	},
 	{
 		name: "backfill", size: 5000, writes: true, server: embeddedNode, peer: postgresPeer,
 		load: writeEventFile(csvEvents, 400), loadPeer: steps(writeEventFile(csvEvents, 400), createEventTable),
-		newJobs: []featureJob{{
+		jobs: []job{{
 			"load", "cli", "`quipu usage load --backfill` of CSV", allValues,
 			writeThen(loadEventFile("--backfill"), reportPages), writeThen(copyEventFile, selectReport),
 		}},
@@ -187,12 +183,12 @@ var featureList = []feature{
 	{
 		name: "logs", size: 20_000, writes: true, server: embeddedNode, peer: awkPeer,
 		load: writeAccessLog, loadPeer: writeAccessLog,
-		jobs: []featureJob{{"import", "cli", "`quipu import`, per line", allValues, importLog, sumLogWithAwk}},
+		jobs: []job{{"import", "cli", "`quipu import`, per line", allValues, importLog, sumLogWithAwk}},
 	},
 
 	{
 		name: "store-writes", size: 5000, writes: true, server: postgresNode, peer: postgresPeer, loadPeer: createJobSchema,
-		jobs: []featureJob{
+		jobs: []job{
 			{"event", "http", "On PostgreSQL: events in batches", each(1), eventBatches, eventBatches},
 			{"consume", "http", "On PostgreSQL: consumes in batches", each(1), consumeBatches, consumeBatches},
 			{"items", "http", "On PostgreSQL: `POST /items`", each(1), itemPosts(""), nil},
@@ -201,7 +197,7 @@ var featureList = []feature{
 	{
 		name: "store-reads", size: 5000, server: postgresNode, peer: postgresPeer,
 		load: steps(sendEvents, consumeQuotas, (*site).restart), loadPeer: steps(insertEventRows, insertQuotas),
-		jobs: []featureJob{
+		jobs: []job{
 			{"report", "http", "On PostgreSQL: report by subject", allValues, reportPages, selectReport},
 			{"quotas", "http", "On PostgreSQL: list quotas", allValues, getPages("/quotas?limit=1000"), selectQuotas},
 		},

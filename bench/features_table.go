@@ -30,7 +30,7 @@ func (r featureRow) worstRatio() float64 { return slices.Max(append([]float64{0}
 // featureRows returns the rows of the jobs that have results at both sizes, and the jobs whose results are incomplete.
 func featureRows(list []feature, results string) (rows []featureRow, incomplete []string) {
 	for _, f := range list {
-		for _, j := range f.allJobs() {
+		for _, j := range f.jobs {
 			costs := func(kind serverKind) (values []float64) {
 				for _, factor := range sizeFactors {
 					value, ok := cell(results, append(strings.Split(f.jobKeys(j)+"/"+siteKeys(factor, kind), "/"), totalUnit))

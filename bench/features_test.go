@@ -10,11 +10,11 @@ func TestFeaturesBlock(t *testing.T) {
 	peer := func(*site) func() tally { return nil }
 	list := []feature{{
 		name: "f", size: 1000, server: embeddedNode, peer: redisPeer,
-		jobs: []featureJob{
+		jobs: []job{
 			{name: "a", via: "http", label: "A", peer: peer},
 			{name: "a", via: "cli", label: "A", peer: peer},
+			{name: "b", via: "go", label: "B"},
 		},
-		newJobs: []featureJob{{name: "b", via: "go", label: "B"}},
 	}}
 	costs := func(keys string, usual, large float64) string {
 		const line = "BenchmarkFeatures/feature=f/%s/size=%dx 1 %v total-us/op\n"
@@ -49,7 +49,7 @@ func TestFeaturesBlock(t *testing.T) {
 func TestFeatureKeys(t *testing.T) {
 	seen := make(map[string]bool)
 	for _, f := range featureList {
-		for _, j := range f.allJobs() {
+		for _, j := range f.jobs {
 			keys := f.jobKeys(j)
 			if seen[keys] {
 				t.Errorf("%s is defined twice", keys)

@@ -82,22 +82,14 @@ func (s *site) post(path string, n int, prefix, suffix string, element func(body
 }
 
 // exactWrites returns an action that sends writes with request IDs, as in the scenarios single and batched. Each
-// customer gets ten on average. A node gets them through connect, and a peer through its script or its SQL.
+// customer gets ten on average.
 func exactWrites(kind h.Kind, batch int, connect connectFunc) action {
 	return func(s *site) func() tally {
-		j, connect := job{kind: kind, customers: max(1, s.size/10), batch: batch}, connect
+		j := writeLoad{kind: kind, customers: max(1, s.size/10), batch: batch}
 		for s.size%j.batch != 0 { // with -scale
 			j.batch--
 		}
-		w := j.writes(s.Target, "default")
-		verify := func() { w.Tenant.Verify(s.Target) }
-		switch s.kind {
-		case redisPeer:
-			w, connect = j.writes(s.Target, "0"), j.loadScript(s.resp)
-			verify = func() { w.Tenant.VerifyCounters(s.Target) }
-		case postgresPeer:
-			connect, verify = s.db.connect, func() { s.db.verifyJob(w.Tenant) }
-		}
+		w, connect, verify := j.on(s, connect)
 		w.Name = func() int { return s.rng.IntN(j.customers) }
 		c := connect(w, 0)
 		defer c.Close()

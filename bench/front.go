@@ -30,15 +30,16 @@ func front(b *h.Build) {
 	})
 	for _, j := range []struct {
 		name string
-		job
+		writeLoad
 	}{
-		{"add", job{kind: h.Adds, customers: customers, clients: frontConnections, batch: 1}},
-		{"item", job{kind: h.Items, customers: itemTenants, clients: frontConnections, batch: 1}},
-		{"item-batch", job{kind: h.Items, customers: itemTenants, clients: frontConnections, batch: 100}},
+		{"add", writeLoad{kind: h.Adds, customers: customers, clients: frontConnections, batch: 1}},
+		{"item", writeLoad{kind: h.Items, customers: itemTenants, clients: frontConnections, batch: 1}},
+		{"item-batch", writeLoad{kind: h.Items, customers: itemTenants, clients: frontConnections, batch: 100}},
 	} {
 		for _, servers := range []int{1, 3} {
+			kind := map[int]serverKind{1: embeddedNode, 3: embeddedCluster}[servers]
 			name := fmt.Sprintf("job=%s/servers=%d/server=", j.name, servers)
-			b.Case(name+"quipu", func() h.Metrics { return j.onQuipu(b, servers, h.Writes.HTTP) })
+			b.Case(name+"quipu", func() h.Metrics { return j.measure(b, kind, h.Writes.HTTP) })
 			b.Reference(name+"redis", func() h.Metrics { return j.onFront(binary(), redisBackend(servers-1)) })
 			b.Reference(name+"postgres", func() h.Metrics { return j.onFront(binary(), postgresBackend(servers-1)) })
 		}
@@ -65,7 +66,7 @@ func (g processGroup) CPUSeconds() (sum float64) {
 }
 
 // onFront measures the job on a new front, and stops the backend. cpu-us/op is the CPU time of both.
-func (j job) onFront(binary string, db backend) h.Metrics {
+func (j writeLoad) onFront(binary string, db backend) h.Metrics {
 	defer db.stopPrimary()
 	target := h.Target{HTTP: h.Addr()}
 	server := h.Start(slices.Concat([]string{binary, "-http", target.HTTP}, db.flags)...)

@@ -59,18 +59,6 @@ var jobStatements = map[h.Kind]struct{ single, batch string }{
 	},
 }
 
-// onPostgres measures the job on a new PostgreSQL server. Each request is one prepared statement and one round trip.
-func (j job) onPostgres() h.Metrics {
-	db := newPostgres()
-	db.start()
-	defer db.stop()
-	h.Must(db.Exec(jobSchema))
-	w := j.writes(h.Target{}, "")
-	metrics := h.Measure(db, j.prepare(w, db.connect))
-	db.verifyJob(w.Tenant)
-	return metrics
-}
-
 // verifyJob compares the tables of jobSchema with the writes that a tenant has recorded.
 func (db *postgres) verifyJob(t *h.Tenant) {
 	t.VerifyTotals(db.totals("TABLE totals UNION ALL SELECT customer, sum(value) FROM events GROUP BY customer"))
@@ -81,28 +69,16 @@ func postgresStore(b *h.Build) {
 	const connections = 50
 	for _, j := range []struct {
 		name string
-		job
+		writeLoad
 	}{
-		{"consume", job{kind: h.Consumes, customers: customers, clients: connections, batch: 1}},
-		{"busy-quota", job{kind: h.Consumes, customers: 1, clients: connections, batch: 1}},
-		{"event-batch", job{kind: h.Events, customers: customers, clients: batchers, batch: 100}},
-		{"lone-consume", job{kind: h.Consumes, customers: customers, clients: 1, batch: 1}},
+		{"consume", writeLoad{kind: h.Consumes, customers: customers, clients: connections, batch: 1}},
+		{"busy-quota", writeLoad{kind: h.Consumes, customers: 1, clients: connections, batch: 1}},
+		{"event-batch", writeLoad{kind: h.Events, customers: customers, clients: batchers, batch: 100}},
+		{"lone-consume", writeLoad{kind: h.Consumes, customers: customers, clients: 1, batch: 1}},
 	} {
-		b.Case("job="+j.name+"/server=quipu", func() h.Metrics { return j.onPostgresStore(b) })
-		b.Reference("job="+j.name+"/server=postgres", j.onPostgres)
+		b.Case("job="+j.name+"/server=quipu", func() h.Metrics { return j.measure(b, postgresNode, h.Writes.HTTP) })
+		b.Reference("job="+j.name+"/server=postgres", func() h.Metrics { return j.measure(b, postgresPeer, nil) })
 	}
-}
-
-// onPostgresStore measures the job on a new node. As with onPostgres, cpu-us/op is the CPU time of the database.
-func (j job) onPostgresStore(b *h.Build) h.Metrics {
-	db := newPostgres()
-	db.start()
-	defer db.stop()
-	c := b.Start(h.Options{Flags: db.initStore(b)})
-	defer c.Stop()
-	w := j.writes(c.Target, "default")
-	defer w.Tenant.Verify(w.Target)
-	return h.Measure(db, j.prepare(w, h.Writes.HTTP))
 }
 
 // initStore creates Quipu's schema, and returns the flags for a node that uses it.

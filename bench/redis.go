@@ -53,19 +53,8 @@ var redisScripts = map[h.Kind]string{
 		return 0`,
 }
 
-// onRedis measures the job on a new Redis server. A batch is a pipeline.
-func (j job) onRedis() h.Metrics {
-	target, server := startRedis(false)
-	defer server.Kill()
-	client := target.Redis("")
-	defer client.Close()
-	w := j.writes(target, "0") // the number of a database
-	defer w.Tenant.VerifyCounters(target)
-	return h.Measure(server, j.prepare(w, j.loadScript(client)))
-}
-
 // loadScript loads the job's script into Redis, and returns a function that connects its callers.
-func (j job) loadScript(client *redis.Client) connectFunc {
+func (j writeLoad) loadScript(client *redis.Client) connectFunc {
 	script := h.Must(client.ScriptLoad(context.Background(), redisScripts[j.kind]).Result())
 	hour := time.Now().UTC().Format("2006010215")
 	return func(w h.Writes, _ int) h.Client {

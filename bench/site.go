@@ -3,9 +3,7 @@ package main
 import (
 	"math/rand/v2"
 	"os"
-	"path/filepath"
 	"slices"
-	"time"
 
 	"github.com/redis/go-redis/v9"
 
@@ -17,15 +15,16 @@ import (
 type serverKind string
 
 const (
-	embeddedNode serverKind = "quipu"
-	postgresNode serverKind = "quipu-on-postgres"
-	redisPeer    serverKind = "redis"
-	postgresPeer serverKind = "postgres"
-	awkPeer      serverKind = "awk" // has no server
+	embeddedNode    serverKind = "quipu"
+	embeddedCluster serverKind = "cluster"
+	postgresNode    serverKind = "quipu-on-postgres"
+	redisPeer       serverKind = "redis"
+	postgresPeer    serverKind = "postgres"
+	awkPeer         serverKind = "awk" // has no server
 )
 
-// A site is a server with a feature's data, the inputs of that data, and the clients for it. Which servers and
-// clients are set depends on the kind.
+// A site is a server and the clients for it. Which servers and clients are set depends on the kind. The site of a feature
+// also has the inputs of its data.
 type site struct {
 	kind serverKind
 	size int
@@ -51,48 +50,43 @@ type site struct {
 	scriptSeconds float64 // CPU time that the scripts have reported
 }
 
-// start starts a server, and loads the feature's data. The inputs depend only on the seed and the size.
-func (f feature) start(
-	b *h.Build, kind serverKind, size int, scripts listingScripts, emptyPostgres func() *postgres,
-) *site {
-	s := &site{kind: kind, size: size, binary: b.Binary, scripts: scripts, file: filepath.Join(h.TempDir(), "file")}
-	s.rng = h.NewRand(size)
-	s.names = randomCustomers(s.rng, size)
-	for range size {
-		s.values = append(s.values, 1+s.rng.Int64N(1000))
-	}
+// emptyPostgres holds the server that a scenario's sites copy. Its files are deleted when the scenario ends.
+var emptyPostgres = make(map[*h.Build]*postgres)
 
-	flags := slices.Concat([]string{longDeadline, "--memory-limit=1GiB"}, f.flags)
+// startSite starts a server without data. The options apply to nodes of Quipu.
+func startSite(b *h.Build, kind serverKind, options h.Options) *site {
+	s := &site{kind: kind, binary: b.Binary}
 	if kind == postgresNode || kind == postgresPeer {
-		s.db = emptyPostgres().clone()
+		if emptyPostgres[b] == nil {
+			emptyPostgres[b] = newPostgres()
+		}
+		s.db = emptyPostgres[b].clone()
 		s.db.start()
 	}
-	if kind == postgresNode {
-		flags = append(flags, s.db.initStore(b)...)
-	}
-	load := f.loadPeer
 	switch kind {
-	case embeddedNode, postgresNode:
-		s.cluster = b.Start(h.Options{Flags: flags, TestClock: f.testClock})
-		s.Target, load = s.cluster.Target, f.load
-		s.api, s.http, s.resp = s.GoClient("default"), s.DialHTTP(), s.Redis("")
+	case embeddedCluster:
+		options.Nodes = 3
+	case postgresNode:
+		options.Flags = append(options.Flags, s.db.initStore(b)...)
 	case redisPeer:
 		s.Target, s.redisServer = startRedis(false)
 		s.resp = s.Redis("")
+		return s
+	case postgresPeer, awkPeer:
+		return s
 	}
-	if load != nil {
-		load(s)
-	}
-	if s.cluster != nil && load != nil {
-		waitUntilIdle(s.cluster, 100*time.Millisecond, 0.1) // or a job would pay for the compactions of the load
-	}
+	s.cluster = b.Start(options)
+	s.Target = s.cluster.Target
+	s.api, s.http, s.resp = s.GoClient("default"), s.DialHTTP(), s.Redis("")
 	return s
 }
 
-// restart restarts a node, so that it has to read its data from the store.
+// restart restarts the nodes, so that they have to read their data from the store.
 func (s *site) restart() {
 	s.disconnect() // a node that stops waits for its clients
-	s.cluster.Nodes[0].Restart()
+	for _, n := range s.cluster.Nodes {
+		n.Restart()
+	}
 	s.resp = s.Redis("")
 }
 

@@ -23,25 +23,25 @@ const (
 
 var jobKinds = []h.Kind{h.Adds, h.Events, h.Consumes}
 
-// A job is a load of writes with request IDs, for random customers.
-type job struct {
+// A writeLoad is a load of writes with request IDs, for random customers.
+type writeLoad struct {
 	kind                      h.Kind
 	customers, clients, batch int
 }
 
-// A connectFunc returns the client of a job that has an index.
+// A connectFunc returns the client of a load that has an index.
 type connectFunc func(h.Writes, int) h.Client
 
 func single(b *h.Build) {
 	compareJobs(b, callers, 1)
-	job{kind: h.Consumes, customers: 1, clients: callers, batch: 1}.compare(b, "busy-quota")
+	writeLoad{kind: h.Consumes, customers: 1, clients: callers, batch: 1}.compare(b, "busy-quota")
 }
 
 func batched(b *h.Build) { compareJobs(b, batchers, 100) }
 
 func compareJobs(b *h.Build, clients, batch int) {
 	for _, kind := range jobKinds {
-		j := job{kind: kind, customers: customers, clients: clients, batch: batch}
+		j := writeLoad{kind: kind, customers: customers, clients: clients, batch: batch}
 		j.compare(b, string(kind))
 		if kind == h.Adds {
 			j.defineOnQuipu(b, "add-resp", h.Writes.RESP)
@@ -52,11 +52,11 @@ func compareJobs(b *h.Build, clients, batch int) {
 // billing compares a consume that carries its event with a consume and an event in two requests. Either counts as one
 // operation.
 func billing(b *h.Build) {
-	for _, j := range []job{{clients: callers, batch: 1}, {clients: batchers, batch: 100}} {
+	for _, j := range []writeLoad{{clients: callers, batch: 1}, {clients: batchers, batch: 100}} {
 		j.kind, j.customers = h.BilledConsumes, customers
 		name := fmt.Sprintf("batch=%d/calls=", j.batch)
-		b.Case(name+"combined", func() h.Metrics { return j.onQuipu(b, 1, h.Writes.HTTP) })
-		b.Case(name+"separate", func() h.Metrics { return j.onQuipu(b, 1, h.Writes.SeparateHTTP) })
+		b.Case(name+"combined", func() h.Metrics { return j.measure(b, embeddedNode, h.Writes.HTTP) })
+		b.Case(name+"separate", func() h.Metrics { return j.measure(b, embeddedNode, h.Writes.SeparateHTTP) })
 	}
 }
 
@@ -64,7 +64,7 @@ func billing(b *h.Build) {
 func shared(b *h.Build) {
 	for _, kind := range jobKinds {
 		var api *client.Client
-		j := job{kind: kind, customers: customers, clients: callers, batch: 1}
+		j := writeLoad{kind: kind, customers: customers, clients: callers, batch: 1}
 		j.defineOnQuipu(b, string(kind), func(w h.Writes, index int) h.Client {
 			if index == 0 { // the other callers of this load use the same client
 				api = w.Target.GoClient(w.Tenant.Name)
@@ -91,36 +91,61 @@ func libraryCaller(api *client.Client, w h.Writes) h.Client {
 	})
 }
 
-// compare adds the job's cases for all servers.
-func (j job) compare(b *h.Build, name string) {
+// compare adds the load's cases for all servers.
+func (j writeLoad) compare(b *h.Build, name string) {
 	j.defineOnQuipu(b, name, h.Writes.HTTP)
-	b.Reference("job="+name+"/server=postgres", j.onPostgres)
-	b.Reference("job="+name+"/server=redis", j.onRedis)
+	for _, kind := range []serverKind{postgresPeer, redisPeer} {
+		b.Reference("job="+name+"/server="+string(kind), func() h.Metrics { return j.measure(b, kind, nil) })
+	}
 }
 
-func (j job) defineOnQuipu(b *h.Build, name string, connect connectFunc) {
-	b.Case("job="+name+"/server=cluster", func() h.Metrics { return j.onQuipu(b, 3, connect) })
-	b.Case("job="+name+"/server=quipu", func() h.Metrics { return j.onQuipu(b, 1, connect) })
+func (j writeLoad) defineOnQuipu(b *h.Build, name string, connect connectFunc) {
+	for _, kind := range []serverKind{embeddedCluster, embeddedNode} {
+		b.Case("job="+name+"/server="+string(kind), func() h.Metrics { return j.measure(b, kind, connect) })
+	}
 }
 
-// onQuipu measures the job on a new node, or on the leader of a new cluster.
-func (j job) onQuipu(b *h.Build, nodes int, connect connectFunc) h.Metrics {
-	c := b.Start(h.Options{Nodes: nodes})
-	defer c.Stop()
-	w := j.writes(c.Target, "default")
+// measure measures the load on a new site. A cluster gets the writes at its leader.
+func (j writeLoad) measure(b *h.Build, kind serverKind, toQuipu connectFunc) h.Metrics {
+	s := startSite(b, kind, h.Options{})
+	defer s.stop()
+	if kind == postgresPeer {
+		createJobSchema(s)
+	}
+	w, connect, verify := j.on(s, toQuipu)
+	defer verify()
+	switch kind {
+	case postgresNode: // only the database's CPU time, as for plain SQL
+		return h.Measure(s.db, j.prepare(w, connect))
+	case postgresPeer, redisPeer:
+		return h.Measure(s, j.prepare(w, connect))
+	}
 	// A new node knows that it has stored nothing, and skips lookups. A write and a restart remove that advantage.
 	sendTwice(w, connect)
-	for _, n := range c.Nodes {
-		n.Restart()
+	s.restart()
+	if kind == embeddedCluster {
+		w.Target = s.cluster.WithRole("leader").Target
 	}
-	if nodes > 1 {
-		w.Target = c.WithRole("leader").Target
-	}
-	defer w.Tenant.Verify(w.Target)
-	return c.Measure(j.prepare(w, connect))
+	return s.cluster.Measure(j.prepare(w, connect))
 }
 
-func (j job) writes(t h.Target, tenant string) h.Writes {
+// on returns the load's writes to a site, and the functions that connect a client and verify the counts. Quipu gets the
+// writes through toQuipu. Redis gets a script in a pipeline, and PostgreSQL one prepared statement for each batch.
+func (j writeLoad) on(s *site, toQuipu connectFunc) (w h.Writes, connect connectFunc, verify func()) {
+	switch s.kind {
+	case redisPeer:
+		w = j.writes(s.Target, "0") // the number of a database
+		return w, j.loadScript(s.resp), func() { w.Tenant.VerifyCounters(s.Target) }
+	case postgresPeer:
+		w = j.writes(s.Target, "")
+		return w, s.db.connect, func() { s.db.verifyJob(w.Tenant) }
+	default:
+		w = j.writes(s.Target, "default")
+		return w, toQuipu, func() { w.Tenant.Verify(s.Target) }
+	}
+}
+
+func (j writeLoad) writes(t h.Target, tenant string) h.Writes {
 	w := h.Writes{Target: t, Tenant: h.NewTenant(tenant, j.kind, j.customers), Batch: j.batch, ID: h.UUIDv7}
 	if j.kind == h.Items {
 		w.ID = h.UUIDv4 // unlike request IDs, items such as visitors arrive in no order
@@ -129,7 +154,7 @@ func (j job) writes(t h.Target, tenant string) h.Writes {
 }
 
 // prepare warms up a server, and returns an argument for Measure.
-func (j job) prepare(w h.Writes, connect connectFunc) func() h.Result {
+func (j writeLoad) prepare(w h.Writes, connect connectFunc) func() h.Result {
 	sendTwice(w, connect)
 	load := h.Load{Clients: j.clients, Connect: func(i int) h.Client { return connect(w, i) }}
 	load.For(h.Duration(time.Second))
