@@ -41,14 +41,14 @@ RACE_EXCLUDED := testutil/sim api/respapi/script ledger/backupfile testutil/arch
 RACE_SKIPPED := ^Test(LargestCommit|CostOf|FileGrows|ChurnKeeps|CrashDuring|FailureAtEveryStep|RestoreWithFaults)
 RACE_PACKAGES = $(CLIENT)/... $(filter-out $(addprefix %/internal/,$(RACE_EXCLUDED)),$(shell go list ./internal/...))
 
-# The integration tier has each package with such tests, and the simulation, of which make test runs only a few seeds.
+# The integration tier has each package with such tests.
 INTEGRATION_FILES = $(shell grep -rlP --include='*_test.go' '^//go:build integration(?!.*long)' ./e2e ./bench ./internal)
 # The slowest packages are named first, so that they start first.
-INTEGRATION_PACKAGES = ./e2e/telemetry ./e2e/clients ./e2e/faults ./e2e/databases ./e2e/upgrade ./internal/testutil/sim \
-	$(sort $(dir $(INTEGRATION_FILES)))
+E2E_PACKAGES := ./e2e/telemetry ./e2e/clients ./e2e/faults ./e2e/databases ./e2e/upgrade ./e2e/deployment
+COMPONENT_PACKAGES = $(filter-out ./e2e/%,$(sort $(dir $(INTEGRATION_FILES))))
+INTEGRATION_PACKAGES = $(E2E_PACKAGES) $(sort $(dir $(INTEGRATION_FILES)))
 # Select the tests by name, because those packages also have tests that make test has already run.
-INTEGRATION_TESTS = ^($(shell grep -ohP '^func \K(Test|Fuzz|Example)\w*' $(INTEGRATION_FILES) \
-	internal/testutil/sim/*_test.go | sort -u | paste -sd'|'))$$
+INTEGRATION_TESTS = ^($(shell grep -ohP '^func \K(Test|Fuzz|Example)\w*' $(INTEGRATION_FILES) | sort -u | paste -sd'|'))$$
 
 LINT_TARGETS := lint-go lint-python lint-javascript lint-shell
 
@@ -144,7 +144,7 @@ pins: ## Make go.mod require the current Go libraries, and tidy all modules
 vulncheck: ## Look for known vulnerabilities in the server and the Go client (needs the internet)
 	go run golang.org/x/vuln/cmd/govulncheck@v1.11.0 -tags $(TAGS) ./cmd/quipu $(CLIENT)/...
 
-test-servers: build ## Run the tests with real servers and clients, and more seeds of the simulation (needs root)
+test-servers: build ## Run the tests with real servers and clients (needs root)
 	@scripts/test-integration.sh -tags $(TAGS),integration -timeout 40m -run '$(INTEGRATION_TESTS)' $(INTEGRATION_PACKAGES)
 
 test-race: ## Run the concurrent packages under the race detector (needs a C compiler)

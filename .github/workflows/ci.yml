@@ -14,7 +14,18 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        stages: [lint docs, unit sim, servers, race, docker]
+        stages:
+          - lint docs
+          - unit sim
+          - e2e/clients
+          - e2e/databases
+          - e2e/deployment
+          - e2e/faults
+          - e2e/telemetry
+          - e2e/upgrade
+          - components
+          - race
+          - docker
     name: ${{ matrix.stages }}
     runs-on: ubuntu-24.04
     timeout-minutes: 60

@@ -41,7 +41,7 @@ jobs:
           fetch-depth: 0
       - uses: ./.github/actions/setup
         with:
-          cache: servers
+          cache: e2e/telemetry
       - run: scripts/install-test-deps.sh
       - run: make ${{ matrix.target }}
 

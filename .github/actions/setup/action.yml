@@ -12,9 +12,6 @@ runs:
     - uses: actions/setup-node@v6
       with:
         node-version: 26
-    - uses: actions/setup-python@v6
-      with:
-        python-version: "3.15"
     - uses: actions/setup-java@v5
       with:
         distribution: temurin
@@ -22,10 +19,15 @@ runs:
     - uses: stCarolas/setup-maven@v5
       with:
         maven-version: 3.10.3
-    - uses: mamba-org/setup-micromamba@v2 # for scripts/tool.sh
+    # actions/setup-python has no builds for Debian. scripts/tool.sh needs micromamba too.
+    - uses: mamba-org/setup-micromamba@v2
       with:
         init-shell: none
     - run: |
+        micromamba create --yes --quiet --prefix /opt/python --override-channels --channel conda-forge python=3.15 pip
+        mkdir /opt/python-bin
+        ln -s /opt/python/bin/python3 /opt/python-bin # the environment's other programs must not hide Debian's
+        echo /opt/python-bin >>"$GITHUB_PATH"
         git config --global --add safe.directory "$GITHUB_WORKSPACE"
         echo GOCACHE=/var/cache/quipu-ci/build >>"$GITHUB_ENV"
         echo GOMODCACHE=/var/cache/quipu-ci/modules >>"$GITHUB_ENV"
