@@ -73,17 +73,3 @@ func TestEncodeResults(t *testing.T) {
 		}
 	}
 }
-
-func TestEncodeWriteResponse(t *testing.T) {
-	encode := func(r writeResponseJSON, quoted bool) ([]byte, error) { return r.encode(quoted), nil }
-	for _, r := range []writeResponseJSON{
-		{},
-		{Old: new(quipu.Int(0)), Changed: new(false), Replayed: true},
-		{
-			Value: quipu.NewDecimal(-3, 1), Old: new(quipu.Int(math.MinInt64)), Applied: quipu.Int(2),
-			Revision: math.MaxUint64, Changed: new(true), TTLMs: 5,
-		},
-	} {
-		expectSameAsMarshal(t, encode, r)
-	}
-}

@@ -160,15 +160,11 @@ func (a usageAPI) serveEvents(
 			response.Results[i] = a.rejected.reject(op.Tenant, events[i].Series, status)
 		}
 	}
-	encoded, err := encodeEventsResponse(response, wantsQuotedInts(r))
-	if err != nil {
-		return err
-	}
 	if response.Rejected > 0 {
 		// A sender that checks only the status must notice. The body is not a problem, because the other events count.
-		return writeRawJSON(w, http.StatusUnprocessableEntity, encoded)
+		return writeStatusJSON(w, r, http.StatusUnprocessableEntity, &response)
 	}
-	return writeRawJSON(w, http.StatusOK, encoded)
+	return writeJSON(w, r, &response)
 }
 
 // eventOpBytes estimates the memory for the operations of n events. Each has about a dozen, but only those of one

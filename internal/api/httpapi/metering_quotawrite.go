@@ -397,13 +397,13 @@ func (a quotaAPI) serveWrite(w http.ResponseWriter, r *http.Request, req quota.R
 	a.setIdempotencyHeaders(w, req.ID, result.Replayed)
 	switch req.Action {
 	case quota.Consume:
-		return writeEncoded(w, r, consumption(result), encodeConsumption)
+		return writeJSON(w, r, consumption(result))
 	case quota.SetUsage:
 		return writeJSON(w, r, &result.Quotas[0].QuotaStatus)
 	case quota.Delete:
 		return writeJSON(w, r, quotaDeletedJSON{result.Deleted})
 	default:
-		return writeEncoded(w, r, result.Reservation, encodeReservation)
+		return writeJSON(w, r, result.Reservation)
 	}
 }
 

@@ -20,17 +20,6 @@ func expectSameAsMarshal[T any](t *testing.T, encode func(T, bool) ([]byte, erro
 	}
 }
 
-func TestEncodeEventsResponse(t *testing.T) {
-	expectSameAsMarshal(t, encodeEventsResponse, eventsResponseJSON{
-		Accepted: 1, Duplicates: 2, Rejected: 3,
-		Results: []quipu.EventResult{
-			{Status: quipu.EventAccepted},
-			{Status: quipu.EventRejected, Reason: "closed", Detail: `a "detail"`},
-			{Status: quipu.EventDuplicate},
-		},
-	})
-}
-
 func TestEncodeUsage(t *testing.T) {
 	const text = "\"\\\n<é\u2028]}"
 	start := time.Date(2026, 3, 1, 0, 0, 0, 0, time.FixedZone("", 5*3600+1800))

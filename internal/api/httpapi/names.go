@@ -167,7 +167,7 @@ func handleWrite[Body any](a nameAPI, kind store.Kind, apply func(*Body, *store.
 		if res.Type != store.TypeNone {
 			setETag(w, res.Revision)
 		}
-		return writeRawJSON(w, http.StatusOK, newWriteResponse(&op, res).encode(wantsQuotedInts(r)))
+		return writeJSON(w, r, newWriteResponse(&op, res))
 	}
 }
 

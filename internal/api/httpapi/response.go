@@ -25,14 +25,20 @@ func newEncodeOptions(quoted bool) json.Options {
 
 // writeJSON responds with status 200 and v, with numbers as strings if the request has ?int64=string.
 func writeJSON(w http.ResponseWriter, r *http.Request, v any) error {
+	return writeStatusJSON(w, r, http.StatusOK, v)
+}
+
+// writeStatusJSON is like writeJSON, with another status.
+func writeStatusJSON(w http.ResponseWriter, r *http.Request, status int, v any) error {
 	body, err := json.Marshal(v, encodeOptions[wantsQuotedInts(r)])
 	if err != nil {
 		return encodeError(err)
 	}
-	return writeRawJSON(w, http.StatusOK, append(body, '\n'))
+	return writeRawJSON(w, status, append(body, '\n'))
 }
 
-// writeEncoded is like writeJSON, with a handwritten encoder.
+// writeEncoded is like writeJSON, with a handwritten encoder. Keep one only if it saves a tenth of the CPU time of a
+// node that writes to a real disk.
 func writeEncoded[T any](
 	w http.ResponseWriter, r *http.Request, v T, encode func(v T, quoted bool) ([]byte, error),
 ) error {

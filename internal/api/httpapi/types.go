@@ -2,7 +2,6 @@ package httpapi
 
 import (
 	"encoding/json/jsontext"
-	"strconv"
 
 	"github.com/danielgtaylor/huma/v2"
 
@@ -105,26 +104,6 @@ type writeResponseJSON struct {
 	Replayed bool           `json:"replayed" doc:"True if the request ID had already been applied and this is the original result."`
 	Changed  *bool          `json:"changed,omitempty" doc:"Whether it had an effect; for a field, whether it was added or removed."`
 	TTLMs    int64          `json:"ttlMs,omitzero" doc:"Remaining time to live in milliseconds."`
-}
-
-// encode produces the same bytes as writeJSON, without reflection.
-func (j writeResponseJSON) encode(quoted bool) []byte {
-	const typicalBytes = 96
-	out := make([]byte, 0, typicalBytes)
-	out = appendDecimal(append(out, `{"value":`...), j.Value, quoted)
-	if j.Old != nil {
-		out = appendDecimal(append(out, `,"old":`...), *j.Old, quoted)
-	}
-	out = appendDecimal(append(out, `,"applied":`...), j.Applied, quoted)
-	out = appendUint(append(out, `,"revision":`...), j.Revision, quoted)
-	out = strconv.AppendBool(append(out, `,"replayed":`...), j.Replayed)
-	if j.Changed != nil {
-		out = strconv.AppendBool(append(out, `,"changed":`...), *j.Changed)
-	}
-	if j.TTLMs != 0 {
-		out = appendDecimal(append(out, `,"ttlMs":`...), quipu.Int(j.TTLMs), quoted)
-	}
-	return append(out, '}', '\n')
 }
 
 // counterResponseJSON is the response of GET /v1/tenants/{tenant}/counters/{name}.
