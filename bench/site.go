@@ -23,8 +23,8 @@ const (
 	awkPeer         serverKind = "awk" // has no server
 )
 
-// A site is a server and the clients for it. Which servers and clients are set depends on the kind. The site of a feature
-// also has the inputs of its data.
+// A site is a server and the clients for it. Which servers and clients are set depends on the kind. The site of a
+// feature also has the inputs of its data.
 type site struct {
 	kind serverKind
 	size int

@@ -132,8 +132,8 @@ func (r *sharingRound) next() heldRequest {
 	}
 }
 
-// expectEarly checks that the next request has the given number of writes, and arrives before a call that began at start
-// could have waited in full.
+// expectEarly checks that the next request has the given number of writes, and arrives before a call that began at
+// start could have waited in full.
 func (r *sharingRound) expectEarly(start time.Time, writes int) {
 	r.t.Helper()
 	request := r.next()

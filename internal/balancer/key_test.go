@@ -10,8 +10,8 @@ import (
 	"testing"
 )
 
-// TestPrefixedKey checks that a write with only an X-Idempotency-Key is retried. Both headers must arrive unchanged, even
-// if the node will reject them.
+// TestPrefixedKey checks that a write with only an X-Idempotency-Key is retried. Both headers must arrive unchanged,
+// even if the node will reject them.
 func TestPrefixedKey(t *testing.T) {
 	const key, prefixed = "Idempotency-Key", "X-Idempotency-Key"
 	for _, kind := range []string{"haproxy with cluster ID", "nginx with cluster ID"} {

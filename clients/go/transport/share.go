@@ -29,8 +29,8 @@ const (
 	maxGroupBytes = 32<<10 - len(`{"requests":[]}`)
 )
 
-// maxGroupWait keeps requests to a hung node from holding up the calls that a proxy would send to another node. Only the
-// tests in e2e/clients change it.
+// maxGroupWait keeps requests to a hung node from holding up the calls that a proxy would send to another node. Only
+// the tests in e2e/clients change it.
 var maxGroupWait = 100 * time.Millisecond
 
 type sharer struct {

@@ -11,7 +11,7 @@ import (
 // encodeResults returns the response body of a batch. It produces the same bytes as json.Marshal of a
 // []wire.Result, plus a newline. If quoted is true, numbers are encoded as strings.
 //
-// It saves about a fifth of the CPU time of a batch of 100 adds. Errors are rare, so they still go through json.Marshal.
+// It saves about a fifth of the CPU time of a batch of 100 adds. Errors are rare, so they go through json.Marshal.
 func (e *executor) encodeResults(ops []store.Op, results []store.Result, quoted bool) []byte {
 	const typicalResultBytes = 128
 	out := append(make([]byte, 0, typicalResultBytes*len(results)+len("[]")), '[')
