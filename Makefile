@@ -33,12 +33,13 @@ ALL_PACKAGES := ./... $(CLIENT)/...
 
 # The race detector makes tests about six times slower, so CI omits these packages. long-race omits only sim.
 # - The simulation, Lua scripts, backup files and archtest run on one goroutine at a time.
-# - ledger, wal, otlp and usage have long, mostly sequential tests. The stores and httpapi use them concurrently.
+# - ledger, wal, shard, otlp, usage and traffic have long, mostly sequential tests. The stores and httpapi use them
+#   concurrently.
 # - The tests of cli and accesslog start many whole nodes, which the tests of package node cover.
 RACE_EXCLUDED := testutil/sim api/respapi/script ledger/backupfile testutil/archtest \
-	ledger raftstore/wal metering/otlp metering/usage cli tool/accesslog
+	ledger raftstore/wal tablestore/shard metering/otlp metering/usage metering/traffic cli tool/accesslog
 # For the same reason, CI skips the tests that fill a store to its limits, or that crash it at each step in turn.
-RACE_SKIPPED := ^Test(LargestCommit|CostOf|FileGrows|ChurnKeeps|CrashDuring|FailureAtEveryStep|RestoreWithFaults)
+RACE_SKIPPED := ^Test(LargeLog|LargePipe|LongPipe|CostOf|FileGrows|ChurnKeeps|CrashDuring|FailureAtEveryStep|RestoreWithFaults)
 RACE_PACKAGES = $(CLIENT)/... $(filter-out $(addprefix %/internal/,$(RACE_EXCLUDED)),$(shell go list ./internal/...))
 
 # The integration tier has each package with such tests.
@@ -49,6 +50,7 @@ COMPONENT_PACKAGES = $(filter-out ./e2e/%,$(sort $(dir $(INTEGRATION_FILES))))
 INTEGRATION_PACKAGES = $(E2E_PACKAGES) $(sort $(dir $(INTEGRATION_FILES)))
 # Select the tests by name, because those packages also have tests that make test has already run.
 INTEGRATION_TESTS = ^($(shell grep -ohP '^func \K(Test|Fuzz|Example)\w*' $(INTEGRATION_FILES) | sort -u | paste -sd'|'))$$
+LONG_ONLY_TESTS = $(shell grep '^Test' scripts/long-only.txt | sed 's/$$/$$/' | paste -sd'|')
 
 LINT_TARGETS := lint-go lint-python lint-javascript lint-shell
 
@@ -145,7 +147,8 @@ vulncheck: ## Look for known vulnerabilities in the server and the Go client (ne
 	go run golang.org/x/vuln/cmd/govulncheck@v1.11.0 -tags $(TAGS) ./cmd/quipu $(CLIENT)/...
 
 test-servers: build ## Run the tests with real servers and clients (needs root)
-	@scripts/test-integration.sh -tags $(TAGS),integration -timeout 40m -run '$(INTEGRATION_TESTS)' $(INTEGRATION_PACKAGES)
+	@scripts/test-integration.sh -tags $(TAGS),integration -timeout 40m \
+		-run '$(INTEGRATION_TESTS)' -skip '$(LONG_ONLY_TESTS)' $(INTEGRATION_PACKAGES)
 
 test-race: ## Run the concurrent packages under the race detector (needs a C compiler)
 	CGO_ENABLED=1 go test -race -tags $(TAGS),invariants -short -skip '$(RACE_SKIPPED)' -timeout 15m $(ARGS) $(RACE_PACKAGES)

@@ -17,7 +17,7 @@
 //
 // To run one of those that need other programs, run scripts/install-test-deps.sh as root, and then for example:
 //
-//	go test -timeout 1h -tags integration ./e2e/faults        # as in CI
+//	go test -timeout 1h -tags integration ./e2e/faults        # as in CI, plus scripts/long-only.txt
 //	go test -timeout 1h -tags integration,long ./e2e/faults   # all configurations, largest sizes
 //
 // A missing program is a failure: no test skips. A helper moves into this package when a second directory needs it.
