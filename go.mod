@@ -32,8 +32,8 @@ require (
 	github.com/prometheus/client_model v0.6.3
 	github.com/prometheus/common v0.75.0
 	github.com/prometheus/otlptranslator v1.0.0
-	github.com/quipudb/quipu/clients/go v0.0.0-20270109234451-f428268a54ea
-	github.com/quipudb/quipu/clients/go/persist v0.0.0-20270109234451-f428268a54ea
+	github.com/quipudb/quipu/clients/go v0.0.0-20270110004405-e713e149b634
+	github.com/quipudb/quipu/clients/go/persist v0.0.0-20270110004405-e713e149b634
 	github.com/redis/go-redis/v9 v9.24.1
 	github.com/shirou/gopsutil/v4 v4.26.12
 	github.com/tidwall/btree v1.8.2

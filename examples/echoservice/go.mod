@@ -6,8 +6,8 @@ require (
 	github.com/labstack/echo-prometheus v0.0.1
 	github.com/labstack/echo/v5 v5.5.0
 	github.com/prometheus/client_golang v1.25.0
-	github.com/quipudb/quipu/clients/go v0.0.0-20270109234451-f428268a54ea
-	github.com/quipudb/quipu/clients/go/persist v0.0.0-20270109234451-f428268a54ea
+	github.com/quipudb/quipu/clients/go v0.0.0-20270110004405-e713e149b634
+	github.com/quipudb/quipu/clients/go/persist v0.0.0-20270110004405-e713e149b634
 )
 
 require (

@@ -5,7 +5,7 @@ go 1.27.0
 require (
 	github.com/prometheus/client_golang v1.25.0
 	github.com/prometheus/client_model v0.6.3
-	github.com/quipudb/quipu/clients/go v0.0.0-20270109234451-f428268a54ea
+	github.com/quipudb/quipu/clients/go v0.0.0-20270110004405-e713e149b634
 	go.opentelemetry.io/proto/slim/otlp v1.12.0
 	google.golang.org/protobuf v1.36.12
 )
