@@ -30,6 +30,7 @@ var (
 	baselineFlag = flag.String("baseline", "",
 		"another quipu `binary` to compare with; omits the cases for other products")
 	runFlag     = flag.String("run", "", "run only the cases whose names match this `regexp`")
+	skipFlag    = flag.String("skip", "^$", "omit the cases whose names match this `regexp`")
 	roundsFlag  = flag.Int("rounds", 0, "number of rounds (default: depends on the scenario)")
 	scaleFlag   = flag.Float64("scale", 1, "factor for sizes and durations; 0.01 checks quickly that a scenario works")
 	seedFlag    = flag.Uint64("seed", 1, "seed for the inputs of the scenarios features, month and otlp")
@@ -104,7 +105,8 @@ func Duration(d time.Duration) time.Duration {
 // have called [flag.Parse].
 func Main(scenarios []Scenario) {
 	selected := selectScenarios(scenarios)
-	filter := Must(regexp.Compile(*runFlag))
+	run, skip := Must(regexp.Compile(*runFlag)), Must(regexp.Compile(*skipFlag))
+	filter := func(name string) bool { return run.MatchString(name) && !skip.MatchString(name) }
 	for _, path := range []*string{quipuFlag, baselineFlag, profileFlag} {
 		if *path != "" {
 			*path = Must(filepath.Abs(*path))
@@ -190,7 +192,7 @@ func (s Scenario) runIsolated() {
 }
 
 // builds returns the builds with their selected cases. All builds have the same cases, and a baseline comes last.
-func (s Scenario) builds(filter *regexp.Regexp) []*Build {
+func (s Scenario) builds(filter func(name string) bool) []*Build {
 	builds := []*Build{{Binary: *quipuFlag, label: "new"}}
 	if *baselineFlag != "" {
 		builds = append(builds, &Build{Binary: *baselineFlag, label: "baseline"})
@@ -198,13 +200,13 @@ func (s Scenario) builds(filter *regexp.Regexp) []*Build {
 	for _, b := range builds {
 		s.Define(b)
 		b.Cases = slices.DeleteFunc(b.Cases, func(c *Case) bool {
-			return c.isReference && len(builds) > 1 || !filter.MatchString(c.Name)
+			return c.isReference && len(builds) > 1 || !filter(c.Name)
 		})
 	}
 	return builds
 }
 
-func (s Scenario) run(filter *regexp.Regexp) {
+func (s Scenario) run(filter func(name string) bool) {
 	builds := s.builds(filter)
 	if len(builds[0].Cases) == 0 {
 		Logf("%s: no case is selected", s.Name)
@@ -268,8 +270,8 @@ func (s Scenario) run(filter *regexp.Regexp) {
 // commitToRecord returns the last commit that changed the code, after checking that the results will describe it.
 // Results, docs and tests may therefore be committed between the scenarios of one recording.
 func commitToRecord() string {
-	if *baselineFlag != "" || *runFlag != "" || *roundsFlag != 0 || *scaleFlag != 1 {
-		Fatalf("-record needs complete results: omit -baseline, -run, -rounds and -scale")
+	if *baselineFlag != "" || *runFlag != "" || *skipFlag != "^$" || *roundsFlag != 0 || *scaleFlag != 1 {
+		Fatalf("-record needs complete results: omit -baseline, -run, -skip, -rounds and -scale")
 	}
 	git := func(args string) string { return strings.TrimSpace(Run(strings.Fields("git " + args)...)) }
 	const code = " -- *.go go.mod :!*_test.go"
