@@ -175,6 +175,8 @@ func TestConfigErrors(t *testing.T) {
 		"node: a\npeer-secret: *hunter":            ":2: invalid YAML; put quotes",
 		"peer-secret: &hunter b":                   ":1: peer-secret: YAML anchors",
 		"peer-secret: !hunter b":                   ":1: peer-secret: YAML anchors",
+		"deadline: 5s\n  peer-secret:hunter":       ":1: deadline: the value runs into the key peer-secret",
+		"node: \"a\npeer-secret: hunter\"":         ":1: node: the value runs into the key peer-secret",
 		"peer-secret: [hunter]":                    ":1: peer-secret: expected a single value",
 		"peer-secret: 'hunter":                     "invalid YAML",
 		"deadline: 1s\n  peer-secret: hunter":      ":2: invalid YAML",

@@ -351,7 +351,8 @@ func (f *rowFailures) printOmitted(out *progress) {
 	out.clear()
 	for _, kind := range f.kinds {
 		if kind.count > failuresPerKind {
-			out.printLine("%d more rows, up to %v, like: %s", kind.count-failuresPerKind, kind.last, kind.first)
+			out.printLine("%d more rows, up to %v, have the same invalid field or reason as: %s",
+				kind.count-failuresPerKind, kind.last, kind.first)
 		}
 	}
 }

@@ -201,7 +201,7 @@ users  1       0                1          0
 	output := run(t, command+"--json "+writeEvents(t, lines...), exitFailure)
 	for _, want := range []string{
 		`{"id":"3","time":"2027-01-01","name":"days","value":3}`, `"earliest":"2027-01-01"`,
-		"95 more rows, up to line 106, like: time must be",
+		"95 more rows, up to line 106, have the same invalid field or reason as: time must be",
 		`"calls":{"events":2,"withoutSubject":1,"sum":3.5,"items":0}`, `"rejected":100`,
 	} {
 		if !strings.Contains(output, want) || strings.Count(output, "\n") > 10 {

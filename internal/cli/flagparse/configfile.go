@@ -102,8 +102,8 @@ func (f *ConfigFile) syntaxError(err error) error {
 	}
 	lines := strconv.Itoa(load.Mark.Line)
 	switch start := load.ContextMark.Line; {
-	case load.Stage == yaml.ReaderStage:
-		return fmt.Errorf("%s: invalid YAML: %s; save the file as UTF-8 text", f.Path, load.Message)
+	case load.Stage == yaml.ReaderStage: // the message shows a byte, which may belong to a secret
+		return fmt.Errorf("%s: invalid YAML; save the file as UTF-8 text, without control characters", f.Path)
 	case load.Stage == yaml.ComposerStage:
 		// An unquoted value that starts with an asterisk is an alias. The message repeats it, but it may be a secret.
 		return fmt.Errorf("%s:%s: invalid YAML; %s", f.Path, lines, quoteHint)
@@ -142,6 +142,9 @@ func (f *ConfigFile) applyEntry(key, value *yaml.Node) error {
 	if err != nil {
 		return fmt.Errorf("%s: %w", flag.Name, err)
 	}
+	if swallowed := f.swallowedKey(text); swallowed != "" {
+		return fmt.Errorf("%s: the value runs into the key %s; check its quotes and indentation", flag.Name, swallowed)
+	}
 	if err := f.Check(flag, text); err != nil {
 		return err
 	}
@@ -163,6 +166,17 @@ func (f *ConfigFile) applyEntry(key, value *yaml.Node) error {
 		f.command.Path = append(f.command.Path, &kong.Path{Flag: flag, Resolved: true}) // for HasFlag
 	}
 	return nil
+}
+
+// swallowedKey returns the key of a later line that YAML has folded into a value, or "". That line may hold a secret,
+// which a message about the value would show.
+func (f *ConfigFile) swallowedKey(text string) string {
+	for i, word := range strings.Fields(text) {
+		if key, _, ok := strings.Cut(word, ":"); ok && i > 0 && f.flags[key] != nil {
+			return key
+		}
+	}
+	return ""
 }
 
 // redact replaces a decoder's error if it may quote a secret: one that was given in place of a path, or
