@@ -13,7 +13,7 @@ import (
 // TestPrefixedKey checks that a write with only an X-Idempotency-Key is retried. Both headers must arrive unchanged,
 // even if the node will reject them.
 func TestPrefixedKey(t *testing.T) {
-	const key, prefixed = "Idempotency-Key", "X-Idempotency-Key"
+	const key, prefixed, misspelled = "Idempotency-Key", "X-Idempotency-Key", "Idempotency_key"
 	for _, kind := range []string{"haproxy with cluster ID", "nginx with cluster ID"} {
 		t.Run(kind, func(t *testing.T) {
 			f := newFixture(t, kind)
@@ -24,6 +24,7 @@ func TestPrefixedKey(t *testing.T) {
 				"prefixed":      {http.Header{prefixed: {`"a,b"`}}, true},
 				"both":          {http.Header{prefixed: {"a"}, key: {"b"}}, true},
 				"empty is kept": {http.Header{key: {""}}, false},
+				"misspelled":    {http.Header{misspelled: {"a"}}, false},
 				"not invented":  {http.Header{}, false},
 			} {
 				var mu sync.Mutex
@@ -50,7 +51,7 @@ func TestPrefixedKey(t *testing.T) {
 				}
 				for _, got := range attempts {
 					if !slices.Equal(got[key], c.header[key]) || !slices.Equal(got[prefixed], c.header[prefixed]) ||
-						got.Get("Quipu-Cluster") != testCluster {
+						!slices.Equal(got[misspelled], c.header[misspelled]) || got.Get("Quipu-Cluster") != testCluster {
 						t.Errorf("%s: got the headers %q, want %q and the cluster's ID", name, got, c.header)
 					}
 				}

@@ -76,6 +76,7 @@ func TestMisspelledKeyHeader(t *testing.T) {
 	h := newTestHandler(t)
 	for _, name := range []string{
 		"Idempotency_Key", "IdempotencyKey", "idempotent-key", "Idempotency-Id", "X-Idempotency-Token", "Indempotency-Key",
+		"X_Idempotency_Key",
 	} {
 		_, got, _ := doRequest(h, "POST", keyTestCounter+"/add", "{}", name, "k")
 		if !strings.Contains(got, "Idempotency-Key is missing") || !strings.Contains(got, http.CanonicalHeaderKey(name)) {

@@ -207,7 +207,8 @@ func parseRequestID(r *http.Request) (store.RequestID, error) {
 func rejectMisspelledKey(header http.Header) error {
 	for name := range header {
 		base := strings.TrimPrefix(name, "X-")
-		if strings.HasPrefix(base, "Idempot") || strings.HasPrefix(base, "I") && spelling.WithinEdits(base, keyHeader, 2) {
+		if strings.HasPrefix(base, "Idempot") || strings.HasPrefix(base, "X_idempot") ||
+			strings.HasPrefix(base, "I") && spelling.WithinEdits(base, keyHeader, 2) {
 			return quipu.Invalid(keyHeader, "is missing, but the request has the header %.64q; rename that header", name)
 		}
 	}
