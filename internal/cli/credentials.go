@@ -179,10 +179,22 @@ func (e endpoint) remedy(err error) string {
 		return "the server does not use TLS: use an http:// address, without --tls-ca"
 	case errors.Is(err, client.ErrNoServer), wasInterrupted(err):
 		return "" // do not wait for a hung server again
+	case isUnknownRequest(err):
+		return "the server is too old for this command: upgrade it, or use the quipu binary of its release"
 	case errors.Is(err, quipu.ErrInvalid), errors.Is(err, quipu.ErrNotReady), errors.Is(err, quipu.ErrUnknown):
 		return e.tlsRemedy()
 	}
 	return ""
+}
+
+// isUnknownRequest reports whether the server lacks a route, a parameter or a field. A command sends only those of its
+// own release, so the server must be older. All releases use these words.
+func isUnknownRequest(err error) bool {
+	refusal, ok := errors.AsType[*quipu.Error](err)
+	return ok && refusal.Code == quipu.CodeInvalid &&
+		(refusal.Field == "path" && strings.HasPrefix(refusal.Message, "path was not found: no route for ") ||
+			strings.HasPrefix(refusal.Message, refusal.Field+" is not a parameter of ") ||
+			refusal.Message == refusal.Field+" is not a known field")
 }
 
 // tlsRemedy returns "" unless a server that is addressed with http requires TLS.

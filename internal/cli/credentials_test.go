@@ -8,6 +8,8 @@ import (
 	"net"
 	"net/http"
 	"net/http/httptest"
+	"net/http/httputil"
+	"net/url"
 	"os"
 	"path/filepath"
 	"strings"
@@ -222,5 +224,30 @@ func TestForeignResponse(t *testing.T) {
 			expectExit(t, command+" --server "+other.URL, 1, want)
 		}
 		expectExit(t, command+" --server "+secure.Listener.Addr().String(), 1, "requires TLS")
+	}
+}
+
+// TestServerTooOld turns a request into one that the node does not know, as if it came from a later release.
+func TestServerTooOld(t *testing.T) {
+	node := &url.URL{Scheme: "http", Host: startNode(t)}
+	const remedy = "the server is too old for this command"
+	for name, change := range map[string]func(*http.Request){
+		"route":     func(r *http.Request) { r.URL.Path += "-v2/later" },
+		"parameter": func(r *http.Request) { r.URL.RawQuery = "later=true" },
+		"field": func(r *http.Request) {
+			r.Body, r.ContentLength = io.NopCloser(strings.NewReader(`{"later":true}`)), -1
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			proxy := httptest.NewServer(&httputil.ReverseProxy{Rewrite: func(r *httputil.ProxyRequest) {
+				r.SetURL(node)
+				change(r.Out)
+			}})
+			defer proxy.Close()
+			expectExit(t, "usage time-zone UTC --server "+proxy.URL, exitFailure, remedy)
+		})
+	}
+	if out := run(t, "usage time-zone Mars/Olympus", exitFailure); strings.Contains(out, remedy) {
+		t.Errorf("got %q for an invalid value, want no claim about the server's release", out)
 	}
 }
