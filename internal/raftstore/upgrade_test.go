@@ -215,11 +215,35 @@ func TestIncompatibleJoin(t *testing.T) {
 	net := newNetwork()
 	nodes := startCluster(t, net, 1)
 	defer stopAll(nodes)
-	r := nodes[0].admin.execute(t.Context(), cluster.Command{
-		Action: cluster.ActionJoin, Name: "other", Peer: "other", JoinKey: datadir.NewID(), Version: format.MaxVersion - 1,
-	})
-	if want := "at most version"; r.State != cluster.StateRejected || !strings.Contains(r.Reason, want) {
-		t.Errorf("got %+v, want a rejection with %q", r, want)
+	for version, want := range map[uint64]string{
+		format.MaxVersion - 1: "at most version", format.MaxVersion + 2: "stop all nodes",
+	} {
+		r := nodes[0].admin.execute(t.Context(), cluster.Command{
+			Action: cluster.ActionJoin, Name: "other", Peer: "other", JoinKey: datadir.NewID(), Version: version,
+		})
+		if r.State != cluster.StateRejected || !strings.Contains(r.Reason, want) {
+			t.Errorf("got %+v for version %d, want a rejection with %q", r, version, want)
+		}
+	}
+}
+
+// TestDistantRelease checks that one node of a distant release is refused, and that two make the third stop.
+func TestDistantRelease(t *testing.T) {
+	t.Parallel()
+	nodes := startCluster(t, newNetwork(), 3, func(cfg *Config) { cfg.Fatal = func(error) {} })
+	defer stopAll(nodes)
+	observer := nodes[0]
+	for i, m := range nodes[1:] {
+		if err := observer.Err(); err != nil {
+			t.Fatalf("got %v after %d refusals, want a running node", err, i)
+		}
+		_, err := observer.HandleHello(otherRelease{m.Store, format.MaxVersion + 2}.Hello(observer.id))
+		if err == nil || !strings.Contains(err.Error(), "stop all nodes") {
+			t.Fatalf("got %v, want a refusal with its remedy", err)
+		}
+	}
+	if err := observer.Err(); !errors.Is(err, store.ErrIncompatible) {
+		t.Errorf("got %v without a possible majority, want %v", err, store.ErrIncompatible)
 	}
 }
 

@@ -51,15 +51,25 @@ const newFindingsVersion = 4
 // FindOlderNode returns the name of a live node of release 0.3.0 or earlier, or "". The call only reads. It takes up to
 // failureTimeout if such a node has died without a shutdown.
 func FindOlderNode(ctx context.Context, db table.Heartbeats, failureTimeout time.Duration) (string, error) {
+	older, err := findLive(ctx, db, failureTimeout, func(e *member) bool { return e.LedgerVersion < newFindingsVersion })
+	if older == nil {
+		return "", err
+	}
+	return older.Node, nil
+}
+
+// findLive returns a selected member that writes heartbeats, or nil. It takes up to failureTimeout if a selected member
+// has died without a shutdown.
+func findLive(
+	ctx context.Context, db table.Heartbeats, failureTimeout time.Duration, selected func(*member) bool,
+) (*member, error) {
 	first := make(map[uint64]int64) // timestamps by process
 	for range failureRounds + 1 {
 		members, err := readMembers(ctx, db)
 		if err != nil {
-			return "", err
+			return nil, err
 		}
-		members = slices.DeleteFunc(members, func(e member) bool {
-			return e.LedgerVersion >= newFindingsVersion || e.Stopped
-		})
+		members = slices.DeleteFunc(members, func(e member) bool { return e.Stopped || !selected(&e) })
 		if len(members) == 0 {
 			break
 		}
@@ -67,12 +77,12 @@ func FindOlderNode(ctx context.Context, db table.Heartbeats, failureTimeout time
 			if timestamp, seen := first[e.ID]; !seen {
 				first[e.ID] = e.timestamp
 			} else if e.timestamp > timestamp {
-				return e.Node, nil
+				return &e, nil
 			}
 		}
 		if !background.Sleep(ctx, failureTimeout/failureRounds) {
-			return "", ctx.Err()
+			return nil, ctx.Err()
 		}
 	}
-	return "", nil
+	return nil, nil
 }

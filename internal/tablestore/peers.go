@@ -27,16 +27,24 @@ var errUnknownCaller = fmt.Errorf("%w: the caller has no heartbeat in this node'
 
 // callPeer sends a request to another node, and returns the result of parseResponse.
 func (s *Store) callPeer(ctx context.Context, to rpc.Endpoint, request []byte) ([]byte, error) {
-	if e := s.members.view().find(to.ID); e == nil || e.lastSeen.IsZero() {
+	e := s.members.view().find(to.ID)
+	if e == nil || e.lastSeen.IsZero() {
 		return nil, fmt.Errorf("%w: no heartbeat of node %s has arrived yet", peer.ErrNotSent, to.Node)
+	}
+	if err := e.checkRelease(); err != nil {
+		return nil, fmt.Errorf("%w: %v", peer.ErrNotSent, err) // without store.ErrIncompatible, which stops a node
 	}
 	return parseResponse(s.cfg.Transport.Call(ctx, to, request))
 }
 
 // handlePeer implements rpc.Handler.
 func (s *Store) handlePeer(from uint64, request []byte) []byte {
-	if s.members.view().find(from) == nil {
+	caller := s.members.view().find(from)
+	if caller == nil {
 		return errorResponse(errUnknownCaller)
+	}
+	if err := caller.checkRelease(); err != nil {
+		return errorResponse(fmt.Errorf("%w: %v", shard.ErrNotApplied, err))
 	}
 	return s.server.handleRemote(from, request)
 }

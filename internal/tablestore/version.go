@@ -113,6 +113,19 @@ func readVersion(ctx context.Context, db table.Table, shard int) (uint64, error)
 	return format.StoredVersion(metadata)
 }
 
+// checkRelease returns an error if this node cannot run beside the member.
+func (e *member) checkRelease() error { return format.CheckPeer(e.Node, e.LedgerVersion) }
+
+// refuseDistantReleases fails if a node whose release is too distant is running. That ends a rolling upgrade that skips
+// a release at its first node. If such a node starts later, it gets no shards, and no calls pass between the two.
+func refuseDistantReleases(ctx context.Context, db table.Heartbeats, failureTimeout time.Duration) error {
+	distant, err := findLive(ctx, db, failureTimeout, func(e *member) bool { return e.checkRelease() != nil })
+	if distant == nil {
+		return err
+	}
+	return distant.checkRelease()
+}
+
 // learnVersions records the versions in the heartbeats, and fails the store if it does not support one.
 func (s *Store) learnVersions(v *view) {
 	for _, e := range v.members {

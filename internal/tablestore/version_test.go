@@ -243,3 +243,47 @@ func TestOldNodeStops(t *testing.T) {
 		})
 	}
 }
+
+// TestDistantRelease checks that a running node of a distant release keeps others from starting, and that it gets
+// neither shards nor answers if it starts later. Once it has died, its row is no obstacle.
+func TestDistantRelease(t *testing.T) {
+	runCluster(t, func(c *cluster) {
+		a := c.start("a")
+		a.wantAdds(1)
+		distant := heartbeat{Endpoint: rpc.Endpoint{ID: 1, Node: "old"}, LedgerVersion: oldVersion - 2}
+		distant.Accepting = true
+		running, stop := context.WithCancel(c.Context())
+		c.background.Go(func() {
+			for running.Err() == nil {
+				c.putHeartbeat(distant, 0)
+				time.Sleep(a.members.period())
+			}
+		})
+		c.network.set(func(_ context.Context, m message, deliver func() []byte) ([]byte, error) {
+			c.Errorf("node %s has sent request %d", m.from.self.Node, m.op())
+			return deliver(), nil
+		})
+		time.Sleep(settleTime)
+		a.wantState("old", NodeAlive)
+		c.wantShares(a)
+		if got := a.members.view().candidates; len(got) != 1 {
+			c.Errorf("got the candidates %v, want only node a", got)
+		}
+		request := append(newRequest(opBegin, 0), "old"...)
+		_, incoming := parseResponse(a.handlePeer(distant.ID, request), nil)
+		_, outgoing := a.callPeer(c.Context(), distant.Endpoint, request)
+		for _, err := range []error{incoming, outgoing} {
+			if !hadNoEffect(err) || !strings.Contains(err.Error(), "stop all nodes") {
+				c.Errorf("got %v for a call, want a refusal with its remedy", err)
+			}
+		}
+		if err := c.tryNode(nil); !errors.Is(err, store.ErrIncompatible) {
+			c.Errorf("got %v for a start, want %v", err, store.ErrIncompatible)
+		}
+		a.wantAdds(2)
+
+		stop()
+		a.Close()
+		c.start("a").wantAdds(3)
+	})
+}

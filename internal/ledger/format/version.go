@@ -31,6 +31,18 @@ func CheckVersion(subject string, version uint64) error {
 		store.ErrIncompatible, subject, version, MaxVersion)
 }
 
+// CheckPeer returns an error that matches store.ErrIncompatible unless this build can run beside the named node, whose
+// MaxVersion is given. Only consecutive releases can. Check only a node that is known to be running: a release may be
+// skipped while all nodes are stopped.
+func CheckPeer(node string, maxVersion uint64) error {
+	if max(maxVersion, MaxVersion)-min(maxVersion, MaxVersion) <= 1 {
+		return nil
+	}
+	return fmt.Errorf("%w: node %q supports ledger version %d, and cannot run beside a node that supports version %d; "+
+		"stop all nodes before you skip a release, in an upgrade or a rollback",
+		store.ErrIncompatible, node, maxVersion, MaxVersion)
+}
+
 // StoredVersion returns the ledger version in the value of the key kv.PrefixMeta. If this build cannot use that ledger,
 // the error matches store.ErrIncompatible.
 func StoredVersion(metadata []byte) (uint64, error) {

@@ -50,7 +50,8 @@ func New(e replica.Env, r *replica.Replica, clock *logclock.Clock, node Raft, st
 			Env: e, replica: r, clock: clock, leader: leader, membership: members, router: route,
 		},
 		Handshake: &Handshake{
-			Env: e, replica: r, membership: members, peers: peers, rejections: make(map[uint64]rejection),
+			Env: e, replica: r, membership: members, peers: peers,
+			rejections: make(map[uint64]rejection), refusedAt: make(map[uint64]time.Time),
 		},
 		Discovery: &Discovery{Env: e, replica: r, membership: members, peers: peers},
 		Failover:  &Failover{Env: e, leader: leader, membership: members, raft: node},

@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"github.com/cespare/xxhash/v2"
+
+	"github.com/quipudb/quipu/internal/ledger/format"
 )
 
 // handler mirrors peer.Handler. It is implemented by raftstore.StartupHandler and raftstore.Store.
@@ -111,9 +113,10 @@ func (p *process) connect(id uint64, delay time.Duration) {
 			retry(200 * time.Millisecond)
 			return
 		}
-		hello := p.handler.Hello(id)
+		hello, release := p.handler.Hello(id), format.MaxVersion
 		s.after(s.latency(), func() {
-			if peer.dead || !alive() {
+			// An upgrade switches all nodes at once, so no hello of the old release may arrive after that.
+			if peer.dead || !alive() || release != format.MaxVersion {
 				retry(50 * time.Millisecond)
 				return
 			}
