@@ -4,6 +4,8 @@
 //	drill_test.go         the stages of the drill, which upgrades a cluster, rolls it back, and upgrades it again
 //	features_test.go      the work that one build leaves half done and the other continues; add a new feature here
 //	history_test.go       TestQuotaHistory, which reads the months of quotas a year after an upgrade from 0.2.0
+//	skip_test.go          TestSkippedRelease, in which a release that is too old must not run beside this build
+//	nan_test.go           TestTenantNaN, which follows a recipe of the upgrade guide
 //	programs_test.go      the libraries, package persist and the importer of one build, with the server of the other
 //	differential_test.go  TestDifferential, which compares what both builds store for generated requests
 //	generator_test.go     the sections of those requests; add a feature here once it is released
