@@ -6,7 +6,6 @@ import (
 	"maps"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/redis/go-redis/v9"
 
@@ -32,11 +31,11 @@ func TestTenantNaN(t *testing.T) {
 		return replies
 	}
 	const odd = "a \"b\"\\ é"
-	expiry := time.Now().Add(time.Hour).UnixMilli()
 	writes := [][]any{
 		{"SELECT", "NaN"}, {"INCRBY", odd, int64(1<<62 + 1)}, {"INCRBYFLOAT", "cost", "0.1"},
 		{"HINCRBY", "views", "a", 2}, {"HINCRBY", "views", "b", 2}, {"SADD", "seen", "x", "y"},
-		{"PEXPIREAT", "views", expiry}, {"SELECT", 1}, {"INCRBY", odd, 5}, {"SADD", "seen", "x", "z"}, {"SELECT", "NaN"},
+		{"SET", "kept", 1, "EX", 3600}, {"SET", "window", 1, "EX", 3600},
+		{"SELECT", 1}, {"INCRBY", odd, 5}, {"SADD", "seen", "x", "z"}, {"SET", "kept", 500}, {"SELECT", "NaN"},
 	}
 	for i := range counters {
 		writes = append(writes, []any{"INCR", f("n%d", i)})
@@ -48,11 +47,13 @@ func TestTenantNaN(t *testing.T) {
 
 	blocks := e2e.GuideBlocks(t, "docs/operate/upgrades.md", "The tenant NaN")
 	move := strings.ReplaceAll(blocks[1], "127.0.0.1:8080", n.HTTPAddr)
-	e2e.RunGuideScript(t, blocks[0]+move+move+"quipu tenant delete NaN --yes", "QUIPU_SERVER="+n.HTTPAddr)
+	recipe := blocks[0] + move + move + "quipu tenant delete NaN --yes\n"
+	const refill = "quipu add again 5 --tenant NaN\n" // two exports with the same lines must both count
+	e2e.RunGuideScript(t, recipe+refill+recipe+refill+recipe, "QUIPU_SERVER="+n.HTTPAddr)
 
 	want := map[string]string{
 		"GET " + odd: f("%d", 1<<62+6), "GET cost": "0.1", "GET n249": "1", "SCARD seen": "3", "HLEN views": "2",
-		"HVALS views": "[2 2]", "PEXPIRETIME views": f("%d", expiry), "PEXPIRETIME seen": "-1",
+		"HVALS views": "[2 2]", "GET kept": "500", "TTL kept": "-1", "EXISTS window": "0", "GET again": "10",
 	}
 	got := make(map[string]string)
 	for read := range want {
@@ -62,7 +63,7 @@ func TestTenantNaN(t *testing.T) {
 	if !maps.Equal(got, want) {
 		t.Errorf("got %q, want %q", got, want)
 	}
-	if size := send([]any{"SELECT", 1}, []any{"DBSIZE"})[1].(*redis.Cmd).Val(); size != int64(counters+4) {
-		t.Errorf("got %v names, want %d", size, counters+4)
+	if size := send([]any{"SELECT", 1}, []any{"DBSIZE"})[1].(*redis.Cmd).Val(); size != int64(counters+6) {
+		t.Errorf("got %v names, want %d", size, counters+6)
 	}
 }
