@@ -90,7 +90,7 @@ func TestNoNewClusterBesideBackup(t *testing.T) {
 	run(t, "backup "+backup, 0)
 
 	expectExit(t, serveArgs+" --data "+dir, exitPermanent, refusal)
-	expectExit(t, "up --data "+dir, exitFailure, refusal)
+	expectExit(t, "up --lb none --data "+dir, exitFailure, refusal)
 	join := "--data " + dir + " --peer 127.0.0.1:0 --join " + freeAddr(t)
 	serveIn(t, dir, join+" --bootstrap", refusal)
 
