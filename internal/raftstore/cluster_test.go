@@ -90,6 +90,16 @@ func (p *endpoint) setPartitioned(partitioned bool) {
 	p.net.mu.Unlock()
 }
 
+// drain waits until the queued messages have been delivered.
+func (p *endpoint) drain() {
+	delivered := make(chan struct{})
+	p.inbox <- func() { close(delivered) }
+	select {
+	case <-delivered:
+	case <-p.stop:
+	}
+}
+
 func (p *endpoint) serve(h handler) {
 	p.net.mu.Lock()
 	p.handler = h

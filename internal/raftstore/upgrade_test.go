@@ -122,9 +122,13 @@ func (o otherRelease) Hello(to uint64) []byte {
 	return data
 }
 
+// stopAll also waits for the last handshakes, which read format.MaxVersion. A test may then switch between releases.
 func stopAll(nodes []*member) {
 	for _, m := range nodes {
 		m.stop()
+	}
+	for _, m := range nodes {
+		m.endpoint.drain()
 	}
 }
 
