@@ -121,17 +121,20 @@ func TestCheck(t *testing.T) {
 func TestLoad(t *testing.T) {
 	apiClient := startServerAndClient(t)
 	addrs := []string{strings.TrimPrefix(apiClient.Servers()[0], "http://")}
-	const rate, dropPercent = 1000, 20
-	l, err := newLoad(rate, dropPercent, addrs, addrs) // writes and reads go to the same server
+	const dropPercent = 20
+	l, err := newLoad(0 /* rate */, dropPercent, addrs, addrs) // writes and reads go to the same server
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer l.close()
 	// Canceling loadCtx stops new writes, but lets those in flight finish.
 	loadCtx, stopLoad := context.WithCancel(t.Context())
-	l.start(t.Context(), loadCtx)
-	// The load does not wait for responses. On a slow machine, waiting for acknowledgments would let
-	// it overload the server.
+	// Each writer waits for its response. At a fixed rate, they could overload the server on a slow machine.
+	writers := make([]workload.Client, 16)
+	for i := range writers {
+		writers[i].Send = func() (int, error) { return l.write(t.Context()) }
+	}
+	l.generator = workload.Start(loadCtx, workload.Config{}, writers)
 	poll.Until(t, "200 writes", func() bool { return l.sample().Sent >= 200 })
 	stopLoad()
 	l.generator.Wait()
