@@ -51,13 +51,16 @@ INTEGRATION_PACKAGES = $(E2E_PACKAGES) $(sort $(dir $(INTEGRATION_FILES)))
 # Select the tests by name, because those packages also have tests that make test has already run.
 INTEGRATION_TESTS = ^($(shell grep -ohP '^func \K(Test|Fuzz|Example)\w*' $(INTEGRATION_FILES) | sort -u | paste -sd'|'))$$
 LONG_ONLY_TESTS = $(shell grep '^Test' scripts/long-only.txt | sed 's/$$/$$/' | paste -sd'|')
+# These tests require that no request fails under the default timeouts, which a starved machine would exceed.
+# They therefore run one at a time, with no other test beside them.
+SOLO_TESTS := TestSystem$$|TestBalancerHidesFailuresFromItems$$
 
 LINT_TARGETS := lint-go lint-python lint-javascript lint-shell
 
 include scripts/long.mk
 
 .PHONY: help build install release store-release docs version image-files up down log dev example simulate clean-data docker-up docker-down \
-	test test-integration test-long lint pins vulncheck test-servers test-race test-docker sim torture mutants fuzz \
+	test test-integration test-long lint pins vulncheck test-servers test-solo test-race test-docker sim torture mutants fuzz \
 	bench bench-record $(LINT_TARGETS) $(LONG_TARGETS)
 
 help:
@@ -128,8 +131,9 @@ test: ## Check every package quickly, or those in ARGS (needs only Go)
 	go test -tags $(TAGS),invariants -short -timeout 30m \
 		$(if $(ARGS),$(patsubst ./clients/go/...,$(CLIENT)/...,$(patsubst ./...,$(ALL_PACKAGES),$(ARGS))),$(ALL_PACKAGES))
 
-test-integration: test-servers ## Run the slow tests: test-servers, test-race and test-docker (needs root; installs packages)
+test-integration: test-servers ## Run the slow tests: test-servers, -race, -docker and -solo (needs root; installs packages)
 	@$(MAKE) --no-print-directory --jobs 2 --output-sync test-race test-docker
+	@$(MAKE) --no-print-directory test-solo
 
 test-long: ## Run every long target in turn (needs root; takes about eight hours)
 	@$(MAKE) --no-print-directory --keep-going --jobs 1 $(LONG_TARGETS)
@@ -148,7 +152,11 @@ vulncheck: ## Look for known vulnerabilities in the server and the Go client (ne
 
 test-servers: build ## Run the tests with real servers and clients (needs root)
 	@scripts/test-integration.sh -tags $(TAGS),integration -timeout 40m \
-		-run '$(INTEGRATION_TESTS)' -skip '$(LONG_ONLY_TESTS)' $(INTEGRATION_PACKAGES)
+		-run '$(INTEGRATION_TESTS)' -skip '$(LONG_ONLY_TESTS)|$(SOLO_TESTS)' $(INTEGRATION_PACKAGES)
+
+test-solo: ## Run the tests with real servers that need an idle machine (needs root)
+	@scripts/test-integration.sh -tags $(TAGS),integration -timeout 20m -p 1 -run '$(SOLO_TESTS)' \
+		./e2e/databases ./e2e/deployment
 
 test-race: ## Run the concurrent packages under the race detector (needs a C compiler)
 	CGO_ENABLED=1 go test -race -tags $(TAGS),invariants -short -skip '$(RACE_SKIPPED)' -timeout 15m $(ARGS) $(RACE_PACKAGES)

@@ -26,6 +26,7 @@ jobs:
           - components
           - race
           - docker
+          - solo
     name: ${{ matrix.stages }}
     runs-on: ubuntu-24.04
     timeout-minutes: 60
