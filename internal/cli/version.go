@@ -7,7 +7,7 @@ import (
 )
 
 // release is the newest release in CHANGELOG.md.
-const release = "v0.3.0"
+const release = "v0.4.0"
 
 // pseudoVersion matches the end of the version that Go gives to a commit without a tag.
 var pseudoVersion = regexp.MustCompile(`\d{14}-([0-9a-f]{8})[0-9a-f]{4}(\+dirty)?$`)
