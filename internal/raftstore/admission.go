@@ -84,8 +84,8 @@ func (a *admission) ready() error {
 	leaderless := a.leader.LeaderlessFor()
 	// A node that is still starting gets no grace period.
 	if leaderless > a.Config.LeaderlessGrace || (leaderless > 0 && !a.incarnation.Active()) {
-		if id, reason, ok := a.handshake.RecentRejection(); ok {
-			return fmt.Errorf("no leader is known; member %d rejected this node: %s", id, reason)
+		if rejection := a.handshake.RecentRejection(); rejection != "" {
+			return fmt.Errorf("no leader is known; %s", rejection)
 		}
 		return errors.New("no leader is known: a majority of the voters is unreachable")
 	}

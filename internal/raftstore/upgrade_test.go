@@ -251,6 +251,23 @@ func TestDistantRelease(t *testing.T) {
 	}
 }
 
+// TestReadyNamesDistantRelease checks the reason that a node gives if the leader may be a peer that it refuses.
+func TestReadyNamesDistantRelease(t *testing.T) {
+	t.Parallel()
+	nodes := startCluster(t, newNetwork(), 3)
+	observer := nodes[0]
+	defer stopAll(nodes[:1])
+	hello := otherRelease{nodes[1].Store, format.MaxVersion + 2}.Hello(observer.id)
+	stopAll(nodes[1:])
+	poll.Until(t, "the release as the reason for not being ready", func() bool {
+		if _, err := observer.HandleHello(hello); err == nil {
+			t.Fatal("got no error, want a refusal")
+		}
+		err := observer.Ready()
+		return err != nil && strings.Contains(err.Error(), "stop all nodes")
+	})
+}
+
 func TestLeaderDropsEntriesThatItCannotApply(t *testing.T) {
 	t.Parallel()
 	nodes := startCluster(t, newNetwork(), 2) // the second is a learner, so the first stays the leader

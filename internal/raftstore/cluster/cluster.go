@@ -51,7 +51,7 @@ func New(e replica.Env, r *replica.Replica, clock *logclock.Clock, node Raft, st
 		},
 		Handshake: &Handshake{
 			Env: e, replica: r, membership: members, peers: peers,
-			rejections: make(map[uint64]rejection), refusedAt: make(map[uint64]time.Time),
+			rejections: make(map[uint64]rejection), refusals: make(map[uint64]rejection),
 		},
 		Discovery: &Discovery{Env: e, replica: r, membership: members, peers: peers},
 		Failover:  &Failover{Env: e, leader: leader, membership: members, raft: node},
