@@ -337,6 +337,23 @@ func TestPeriodReads(t *testing.T) {
 	}
 }
 
+// TestListingAfterShortHour lists an hour that is followed by one of 30 minutes, and is therefore forgotten early.
+// The seeds of TestPeriodReads miss this case, because it needs a period that is stored without a margin.
+func TestListingAfterShortHour(t *testing.T) {
+	f := newFixture(t, "Australia/Lord_Howe", "2030-10-06T01:59:59+10:30")
+	at := f.now()
+	f.store.SetVersion(store.ShiftedEndVersion - 1)
+	f.tryConsume(per(metering.Hour, "a", "100").by("70"))
+	f.advance(30 * time.Minute)
+	if listed, err := f.listAt(metering.Hour, at); err != nil || len(listed) != 1 {
+		t.Errorf("during the short hour: got %v, %v; want one quota", listed, err)
+	}
+	f.advance(time.Second)
+	if listed, err := f.listAt(metering.Hour, at); !errors.Is(err, quipu.ErrInvalid) {
+		t.Errorf("after the short hour: got %v, %v; want %v", listed, err, quipu.ErrInvalid)
+	}
+}
+
 func FuzzPeriodReads(f *testing.F) {
 	f.Add(uint64(0))
 	f.Fuzz(checkCalendar)
