@@ -49,6 +49,7 @@ func FuzzParseRollup(f *testing.F) {
 		"a{--" + start + " " + start, "a{ch" + start + " 20261328183000", "a{ch" + start + " 2026022818300",
 	} {
 		f.Add(SubjectRollupPrefix + rest)
+		f.Add(serviceRollupPrefix + rest)
 	}
 	f.Fuzz(func(t *testing.T, name string) {
 		if b, ok := ParseRollup(name); ok && (!isRollup(b.Name(), b) || b.Step < Minute || b.Type == store.TypeNone) {
