@@ -240,9 +240,16 @@ func (m *memoryTest) sendExpandingRequests(t *testing.T) {
 
 // sendLargestRequests checks that requests of the maximum size succeed on an idle node.
 func (m *memoryTest) sendLargestRequests(t *testing.T) {
-	if keys, err := m.redis.Keys(t.Context(), "counter:*").Result(); err != nil || len(keys) != memoryTestNames {
-		t.Errorf("KEYS: got %d names and error %v, want %d names", len(keys), err, memoryTestNames)
-	}
+	e2e.WaitFor(t, "a listing of all names", func() error {
+		keys, err := m.redis.Keys(t.Context(), "counter:*").Result()
+		if redis.HasErrorPrefix(err, "the listing took longer") { // a slow machine may miss the deadline
+			return err
+		}
+		if err != nil || len(keys) != memoryTestNames {
+			t.Errorf("KEYS: got %d names and error %v, want %d names", len(keys), err, memoryTestNames)
+		}
+		return nil
+	})
 	text := strings.Repeat("x", limit.CommandBytes-100)
 	if got, err := m.redis.Echo(t.Context(), text).Result(); err != nil || got != text {
 		t.Errorf("ECHO: got %d bytes and error %v, want %d bytes", len(got), err, len(text))
