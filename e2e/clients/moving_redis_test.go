@@ -58,8 +58,9 @@ func TestMovingFromRedis(t *testing.T) {
 			m.do("SUNIONSTORE", "union", "large", "retyped")
 			m.do("SET", "retyped", 1)
 			// These expiries have passed when Quipu learns of them, but Redis had extended one in time.
-			m.do("EVAL", `for _, key in ipairs(KEYS) do redis.call('PEXPIRE', key, 1); redis.call('INCR', key) end
+			m.do("EVAL", `for _, key in ipairs(KEYS) do redis.call('PEXPIRE', key, 1000); redis.call('INCR', key) end
 				return redis.call('EXPIRE', KEYS[1], 3600)`, 2, "extended", "ended")
+			e2e.WaitUntil(t, "the expiry", func() bool { return m.source[0].Exists(t.Context(), "ended").Val() == 0 })
 			m.step(loadBase) // as after a failure
 			stopWriters()
 
