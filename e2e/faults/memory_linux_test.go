@@ -36,10 +36,14 @@ const (
 func TestMemoryLimit(t *testing.T) {
 	s := e2e.NewServer(t)
 	s.Args = []string{"--memory-limit", "512MiB"}
-	s.Start()
+	s.Start("--deadline", "2m") // a busy machine cannot list all names within the default
 	m := newMemoryTest(s)
 	m.fill(t)
 	m.run(t, "largest requests", m.sendLargestRequests)
+
+	s.Stop()
+	s.Start()
+	m.fill(t) // so that the attacks meet full caches
 	m.run(t, "HTTP bodies", m.sendBodies)
 	m.run(t, "slow HTTP connections", m.slowHTTP(slowConnections))
 	m.run(t, "unfinished arguments", m.sendUnfinishedArguments)
@@ -240,16 +244,9 @@ func (m *memoryTest) sendExpandingRequests(t *testing.T) {
 
 // sendLargestRequests checks that requests of the maximum size succeed on an idle node.
 func (m *memoryTest) sendLargestRequests(t *testing.T) {
-	e2e.WaitFor(t, "a listing of all names", func() error {
-		keys, err := m.redis.Keys(t.Context(), "counter:*").Result()
-		if redis.HasErrorPrefix(err, "the listing took longer") { // a slow machine may miss the deadline
-			return err
-		}
-		if err != nil || len(keys) != memoryTestNames {
-			t.Errorf("KEYS: got %d names and error %v, want %d names", len(keys), err, memoryTestNames)
-		}
-		return nil
-	})
+	if keys, err := m.redis.Keys(t.Context(), "counter:*").Result(); err != nil || len(keys) != memoryTestNames {
+		t.Errorf("KEYS: got %d names and error %v, want %d names", len(keys), err, memoryTestNames)
+	}
 	text := strings.Repeat("x", limit.CommandBytes-100)
 	if got, err := m.redis.Echo(t.Context(), text).Result(); err != nil || got != text {
 		t.Errorf("ECHO: got %d bytes and error %v, want %d bytes", len(got), err, len(text))
